@@ -407,7 +407,7 @@ cluster-down: venv
 
 ##@ Benchmarks (docs/internals/performance.md)
 
-## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
+## Compare RaftKV with etcd on each benchmark target. This takes about an hour.
 ## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
 ## ROWS defaults to `published`. docs/internals/performance.md lists the other groups.
 bench: compiled
@@ -426,9 +426,9 @@ bench-stall: compiled
 	TEST_COMPILED=all $(WITH_COMPILED) $(BIN)/python -m pytest -q --capture=no tests/interop/control_plane/disk_stall_scenarios.py
 
 ## Find the number of Kubernetes nodes that a cluster sustains through two compactions.
-## STORE=disk|adr|etcd MEMBERS=3 P999=10ms ETCD=BINARY
+## STORE=disk|adr|etcd MEMBERS=3 P999=10ms ETCD=BINARY. NODES=N tests that number instead of searching.
 bench-nodes: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),disk) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),disk) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999)) $(if $(NODES),--nodes $(NODES))
 
 ## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
 ## ROUNDS=N. ETCD=BINARY adds etcd.

@@ -50,6 +50,8 @@ def command_of(binary: Path) -> list[str]:
 def interrupt_on_sigterm() -> None:
     """Makes SIGTERM interrupt this process like Ctrl-C. Otherwise the members that it started would keep running."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # A shell's background job ignores SIGINT. Load generators would inherit that, and could not be stopped.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
 class Cluster(processes.Cluster):
@@ -129,7 +131,7 @@ class Cluster(processes.Cluster):
         endpoints = tuple(Endpoint("127.0.0.1", member.client_port) for member in members)
         if self.security is None:
             return Target(endpoints)
-        return Target(endpoints, True, self.security.ca_file).logged_in(USER, PASSWORD)
+        return Target(endpoints, True, self.security.ca_file, timeout_seconds=START_SECONDS).logged_in(USER, PASSWORD)
 
     def channel(self, member: NodeProcess | None = None, user: str = USER) -> AbstractContextManager[grpc.Channel]:
         """Opens a connection to a member, which defaults to the leader."""

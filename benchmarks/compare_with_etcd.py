@@ -5,7 +5,7 @@ all equally. A result is the median over the rounds, with its spread. A verdict 
 Each column has a durability level, which names the worst failure that an acknowledged write survives. Only equal
 guarantees are comparable.
 
-    make bench                            the published rows, which take half an hour on a quiet two-core machine
+    make bench                            the published rows, which take about an hour on a two-core machine
     make bench ROWS=all-puts,low-rate     selected rows
     make bench ROWS=restarts              failed requests during restarts and crashes
     make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV

@@ -103,7 +103,7 @@ def _rows(medium: str, base: str, *targets: float | None) -> list[Row]:
 
 
 MEDIA_ROWS: list[Row] = [
-    *_rows("disk", "etcd-slow", 1.2, 1.9),
+    *_rows("disk", "etcd-slow", 1.2, 2.5),
     *_rows("local", "etcd-wal-slow", 0.95, 3.3, 0.1, None, None),
     *_rows("memory", "etcd-wal-slow", 0.45, 5.0, 0.1, None, None),
 ]

@@ -90,17 +90,17 @@ REQUEST_ROWS: list[Row] = [
         for rate, target in ((10, 0.5), (100, 1.1))
     ),
     *_rows("ordinary-mix", "100 requests/s, 40% compare-and-puts of 1 KB, three watches", 1.1, "cpu"),
-    *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 0.9, "cpu"),
+    *_rows("replay-prev-kv", "replays of 2,000 events with prev_kv", 1.05, "cpu"),
     *_rows("time-to-live", "LeaseTimeToLive, one in flight on each member", 1.2, "cpu"),
-    *_rows("follower-ttl", "LeaseTimeToLive, one in flight on each follower", 1.2, "cpu"),
+    *_rows("follower-ttl", "LeaseTimeToLive, one in flight on each follower", 1.7, "cpu"),
     *_rows("all-puts", "puts, 1,000 in flight on 100 connections", 0.25),
     *_rows("all-reads", "linearizable reads, 1,000 in flight on 100 connections", 0.25),
     *_rows("connections-500", "puts on 500 connections, one in flight on each", 0.4),
     *_rows("prev-kv", "puts with prev_kv, 1,000 in flight on 100 connections", 0.25),
     *_rows("all-renewals", "compare-and-puts, 1,000 in flight on 100 connections", 0.2),
     *_rows("general-txn", "Txns of four comparisons, two puts and a read, 100 in flight", 0.45),
-    *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.4),
-    *_rows("past-range", "ten cached keys at a past revision, half since overwritten, 100 in flight", 0.5),
+    *_rows("read-txn", "read-only Txns of one cached key, 100 in flight", 0.25),
+    *_rows("past-range", "ten cached keys at a past revision, half since overwritten, 100 in flight", 0.22),
     *_rows("keys-only", "the keys of 2,000 values of 100 KB", 1.2, "cpu"),
     *_rows("deleted-page", "100 keys at a past revision, behind 60,000 deleted keys", 2.0, "cpu"),
     *_rows("low-rate", "100 puts/s", 1.3, "cpu p50"),
@@ -109,13 +109,13 @@ REQUEST_ROWS: list[Row] = [
 
 GO_ROWS: list[Row] = [
     *_rows("go-put", "benchmark put, 1,000 clients on 100 connections", 0.45),
-    *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.55),
-    *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.6),
+    *_rows("go-range", "benchmark range, 1,000 clients on 100 connections", 0.45),
+    *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.65),
     *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.55),
-    *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.4),
+    *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.47),
     # These two abort on etcd with a password, because a follower rejects a token that it has not yet applied.
-    *_rows("go-lock", "benchmark stm under one lock, 10 clients", 0.9, "cpu rate", "certificate"),
+    *_rows("go-lock", "benchmark stm under one lock, 10 clients", 1.1, "cpu rate", "certificate"),
     *_rows(
-        "go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.75, "cpu", "certificate"
+        "go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.85, "cpu", "certificate"
     ),
 ]

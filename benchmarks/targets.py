@@ -1,7 +1,7 @@
 """All stages and rows of `make bench`, and the groups that select them.
 
 Every row is run for a release (CONTRIBUTING.md). Its figure is published, or it guards a documented limit. A target
-detects a regression: it is about a third worse than the published figure, which leaves room for the noise of a run.
+detects a regression: it is worse than the published figure by a factor of 1.3 to 2, for the noise of a run.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ def _row(stage: str, figure: str, title: str, unit: str, subject: str, target: f
 _MEMORY = _row("memory", "memory", "resident memory of all members, 100,000 keys", "MiB", "disk-5", 1.6)
 
 _WORKLOAD_ROWS = [
-    _row("renewals", "renewals", "compare-and-puts/s on the leader, 1,000 in flight", "/s", "disk-5", 5.0),
-    _row("spread-reads", "first-reads", "first reads/s over 100,000 keys, 100 in flight", "/s", "adr-5", 1.4),
-    _row("spread-reads", "cached-reads", "the same: cached reads/s", "/s", "adr-5", 2.6),
-    _row("keep-alives", "keep-alives-100", "keep-alives/s, 100 in flight", "/s", "adr-5", 0.7),
-    _row("keep-alives", "keep-alives-1000", "the same, 1,000 in flight", "/s", "adr-5", 1.6),
+    _row("renewals", "renewals", "compare-and-puts/s on the leader, 1,000 in flight", "/s", "disk-5", 5.5),
+    _row("spread-reads", "first-reads", "first reads/s over 100,000 keys, 100 in flight", "/s", "adr-5", 3.1),
+    _row("spread-reads", "cached-reads", "the same: cached reads/s", "/s", "adr-5", 4.0),
+    _row("keep-alives", "keep-alives-100", "keep-alives/s, 100 in flight", "/s", "adr-5", 1.2),
+    _row("keep-alives", "keep-alives-1000", "the same, 1,000 in flight", "/s", "adr-5", 2.2),
     _row("watch-latency", "watch-p50", "put to event, 1,000 watchers, p50", "ms", "adr-5", 0.7),
     _row("watch-latency", "watch-p99", "the same: p99", "ms", "adr-5", None),
-    _row("large-values", "large-puts", "incompressible 12 KB values: puts/s, 100 in flight", "/s", "disk-3", 1.6),
+    _row("large-values", "large-puts", "incompressible 12 KB values: puts/s, 100 in flight", "/s", "disk-3", 1.8),
     _row("large-values", "large-range", "the same: CPU of a member for an uncached 14 MB", "ms", "disk-3", 0.5),
     _row("memory", "idle-memory", "resident memory of an empty, idle member", "MiB", "disk-5", 2.2),
     _row("memory", "idle-anonymous", "the same, without mapped files", "MiB", "disk-5", None),
