@@ -196,7 +196,7 @@ STORE_GROUPS: dict[str, list[Row]] = {
     "defragment": _wait_rows(StageRows("defragment", "disk-1", "etcd-1"), "defragmentation"),
     "many-leases": [
         *(
-            replace(_leases, beside="etcd-3").ratio(role, f"1,000,000 leases: added memory of a {role}", "MiB", 0.6)
+            replace(_leases, beside="etcd-3").ratio(role, f"1,000,000 leases: added memory of a {role}", "MiB", 0.7)
             for role in ("leader", "follower")
         ),
         *(_leases(f"rate-{n}", f"the same: keep-alives/s, {n:,} in flight", "/s") for n in KEEP_ALIVES_IN_FLIGHT),

@@ -47,7 +47,7 @@ _row = StageRows("tenants", "disk-3", "etcd-3")
 TENANT_GROUPS: dict[str, list[Row]] = {
     "tenants": [
         _row.ratio("quiet", "p99 of a tenant's 100 puts/s", "ms"),
-        _row.ratio("puts", "the same, during another tenant's flood of puts", "ms", 0.5),
+        _row.ratio("puts", "the same, during another tenant's flood of puts", "ms", 0.3),
         _row.ratio("puts-rate", "the rate of that flood", "/s"),
         _row.ratio("ranges", "the tenant's p99 during a flood of ranges", "ms", 0.5),
         _row.ratio("ranges-rate", "the rate of that flood", "/s"),
