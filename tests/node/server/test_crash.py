@@ -223,7 +223,7 @@ def test_etcd_20418_a_resumed_isolated_leader_serves_no_stale_read(tmp_path: Pat
             for one in others:
                 one.kill()
                 one.start()
-            # Both wait ten seconds for the paused member to confirm their disks, which exceeds the request timeout.
+            # A write that arrives before the election can time out.
             wait_until("a new leader", others[0].healthy)
             with channel(others[0].endpoint) as another:
                 write(rpc_pb2_grpc.KVStub(another), b"new")
