@@ -159,9 +159,9 @@ class Cluster(processes.Cluster):
             (directory / member.name).mkdir()
         member.arguments += ["--initial-cluster", self.initial_cluster(), "--initial-cluster-state", "existing"]
 
-    def endpoints(self, *, leader_only: bool = False) -> str:
-        """All endpoints, comma-separated, or just the leader's."""
-        return self.leader().endpoint if leader_only else ",".join(m.endpoint for m in self.members)
+    def endpoints(self) -> str:
+        """All endpoints, comma-separated."""
+        return ",".join(member.endpoint for member in self.members)
 
     def _metric_values(self, metric: str) -> list[int]:
         """Returns each member's value of a metric."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_node.bench.report import summary
 from raftkv_node.bench.runner import Outcome, Size, run
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
@@ -26,12 +25,7 @@ class Result:
     per_second: float
     mean_us: float
     p50_us: float
-    p90_us: float
     p99_us: float
-    p999_us: float
-    max_us: float
-    stddev_us: float
-    generator_cpu_seconds: float
     outcome: Outcome
 
 
@@ -82,11 +76,6 @@ def run_plan(
         per_second=latencies.count / seconds,
         mean_us=latencies.sum_ns / latencies.count / 1000,
         p50_us=latencies.percentile(50) / 1000,
-        p90_us=latencies.percentile(90) / 1000,
         p99_us=latencies.percentile(99) / 1000,
-        p999_us=latencies.percentile(99.9) / 1000,
-        max_us=latencies.max_ns / 1000,
-        stddev_us=summary(latencies, seconds)["stddev_seconds"] * 1e6,
-        generator_cpu_seconds=outcome.cpu_seconds,
         outcome=outcome,
     )

@@ -71,10 +71,10 @@ class Security:
         return context
 
     @contextmanager
-    def channel(self, endpoint: str, user: str = USER, **options: int) -> Iterator[grpc.Channel]:
+    def channel(self, endpoint: str, user: str = USER) -> Iterator[grpc.Channel]:
         """Opens a separate connection, whose calls are authenticated as `user` unless that is empty."""
         key, certificate = self.user_certificate.pem()
-        overrides = {f"grpc.{name}": value for name, value in {"use_local_subchannel_pool": 1, **options}.items()}
+        overrides = {"grpc.use_local_subchannel_pool": 1}
         with connect(f"https://{endpoint}", self.ca_file.read_bytes(), certificate, key, overrides=overrides) as opened:
             yield grpc.intercept_channel(opened, _Token(log_in(opened, user, PASSWORD))) if user else opened
 
