@@ -110,10 +110,15 @@ class Server:
 
     @contextmanager
     def outdated(self, method: Method, metadata: Any = None, **fields: Any) -> Iterator[None]:
-        """Commits a call, but applies it only after the block and after ten further turns."""
-        with patch.object(self.member.applier, "run", return_value=False):
+        """Commits a call, but applies it only after the block and after ten further turns.
+
+        The member also appends entries of its own, such as timestamps, which the call's read may have to wait for.
+        """
+        member, apply = self.member, self.member.applier.run
+        self.node.run(until=lambda: member.is_published)
+        with patch.object(member.applier, "run", lambda *arguments: not member.writes.pending and apply(*arguments)):
             self.send(method, metadata, **fields)
-            self.node.run(until=lambda: self.member.replica.committed)
+            self.node.run(until=lambda: member.writes.pending and member.raft.commit_index == member.raft.last_index)
             yield
             for _ in range(10):
                 self.node.turn()
