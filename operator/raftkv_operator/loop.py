@@ -165,7 +165,7 @@ class ClusterLoop:
         if not fresh:
             return self._if_unchanged(spec, observed, objects.status, decision, diagnosis)
 
-        # Report. The first attempt of an action has reported it, so retries do not write the status.
+        # Report. The pass of an action's first attempt has written the status, so retries do not.
         reported: Observed | None = observed
         if not (isinstance(decision, Action) and self._backoff.repeats(decision)):
             reported = await self._reporter.report(spec, observed, objects.status, diagnosis)

@@ -100,7 +100,7 @@ class UserReader:
     _listed: AuthState | None = None
     """The users and roles that this pass has read."""
     _issued: dict[str, tuple[object, Object]] = field(default_factory=dict, repr=False)
-    """Each user's TLS keys, with the versions of their inputs. A pass writes one Secret, and RSA keys are slow."""
+    """Each user's TLS keys, with the versions of their inputs. Writes may take several passes, and RSA is slow."""
     _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
     """Verified passwords by user name, as (cluster ID, password, time of the check)."""
 
@@ -259,7 +259,8 @@ class UserReader:
         if present is None:
             self.plan.writes[user.name] = Create(SECRETS, desired)
         elif (meta := metadata_patch(present, desired)) or not covers(present.get("data"), desired["data"]):
-            patch = {"metadata": {"uid": present["metadata"]["uid"], **meta}, "data": desired["data"]}
+            unchanged = {key: present["metadata"][key] for key in ("uid", "resourceVersion")}
+            patch = {"metadata": {**unchanged, **meta}, "data": desired["data"]}
             self.plan.writes[user.name] = Patch(SECRETS, name, patch)
         if password == password_in(present):
             self.plan.passwords[user.name] = password

@@ -208,9 +208,18 @@ class ChangeAccounts(Action):
 
 
 def _changes(due: Iterable[Step]) -> Iterator[Action]:
-    # Only steps of different kinds depend on each other, such as a revocation on the preceding grants.
-    for _, same_kind in groupby(due, lambda step: step.kind):
-        yield from independent(map(ChangeAccounts, same_kind))
+    for _, group in groupby(due, _independence_key):
+        yield from independent(map(ChangeAccounts, group))
+
+
+def _independence_key(step: Step) -> Step | StepKind:
+    """Returns a value that consecutive steps share if they may run in one pass.
+
+    Steps of different kinds depend on each other, such as a revocation on the preceding grants. The operator deletes
+    only users and roles that it has recorded, so a new user or index gets its record before anything else is added.
+    """
+    precedes_record = step.kind == "AddUser" or step == Step("AddRole", ROLE_INDEX)
+    return step if precedes_record else step.kind
 
 
 def revocations(view: ClusterView) -> Iterator[Action]:

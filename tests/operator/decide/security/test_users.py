@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 from typing import Any
 
 import pytest
 from cryptography import x509
 from raftkv_operator.api import constants
-from raftkv_operator.api.auth import ACCESSES
+from raftkv_operator.api.auth import ACCESSES, Step
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.secret_format import CertificateSecret
-from raftkv_operator.decide.security.users import MARKER_ROLE
-from raftkv_operator.observe.interfaces import SECRETS, MemberError
+from raftkv_operator.decide.security.users import MARKER_ROLE, ROLE_INDEX, ChangeAccounts
+from raftkv_operator.observe.interfaces import SECRETS, KubeError, MemberError
 
 from tests.support.operator.log_buffers import numbers
 from tests.support.operator.states import cases, changed
@@ -151,6 +152,32 @@ def test_users_and_roles_removed_from_the_spec_are_deleted_and_manually_created_
     _edit(world, auth=AUTH)
     world.settle()
     assert accounts.passwords["shop"] != password
+
+
+@pytest.mark.parametrize("passes", range(1, 8))
+def test_a_reverted_edit_leaves_only_a_user_that_the_last_pass_added(passes: int) -> None:
+    world = _running({"users": []})
+    users, roles = set(world.accounts.users), set(world.accounts.roles)
+    _edit(world, auth={"roles": ROLES, "users": [{"name": f"u{number}"} for number in range(5)]})
+    _run(world, passes)
+    last_write = world.writes[-1]
+    _edit(world, auth={"users": []})
+    world.settle()
+    assert len(set(world.accounts.users) - users) <= ("UserAdd" in last_write)
+    assert set(world.accounts.roles) - roles <= {ROLE_INDEX}
+
+
+def test_a_password_that_is_edited_during_a_pass_is_not_overwritten() -> None:
+    world = _running(AUTH)
+    secret = _secret(world)
+    secret["data"]["username"] = ""
+    executor = asyncio.run(world.observe())
+    secret["data"]["password"] = "YWJj"
+    world.touch(secret)
+    with pytest.raises(KubeError):
+        asyncio.run(executor.run(ChangeAccounts(Step("WriteSecret", "shop"))))
+    world.settle()
+    assert world.accounts.passwords["shop"] == "abc"
 
 
 def test_removing_spec_auth_deletes_nothing() -> None:
