@@ -70,7 +70,9 @@ class TlsFiles:
         if cert is None or key is None:
             return
         # `ssl` reads a key only from a file. conda's builds of Python lack `os.memfd_create`.
-        with os.fdopen(ctypes.CDLL(None).memfd_create(b"identity", _MFD_CLOEXEC), "wb", buffering=0) as both:
+        if (fd := ctypes.CDLL(None, use_errno=True).memfd_create(b"identity", _MFD_CLOEXEC)) < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        with os.fdopen(fd, "wb", buffering=0) as both:
             both.write(cert + b"\n" + key)
             try:
                 # Without a password, OpenSSL may prompt for one.
