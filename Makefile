@@ -409,7 +409,8 @@ cluster-down: venv
 
 ## Compare RaftKV with etcd on each benchmark target. This takes about an hour.
 ## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
-## ROWS defaults to `published`. docs/internals/performance.md lists the other groups.
+## ROWS defaults to `published`, which requires etcd's `benchmark` tool beside ETCD.
+## docs/internals/performance.md lists the other groups.
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE)) \
 	  $(if $(BASELINE),--baseline $(BASELINE))

@@ -163,20 +163,9 @@ class Cluster(processes.Cluster):
         """All endpoints, comma-separated."""
         return ",".join(member.endpoint for member in self.members)
 
-    def _metric_values(self, metric: str) -> list[int]:
-        """Returns each member's value of a metric."""
-        values = []
-        for member in self.members:
-            page = member.get("/metrics")[1]
-            found = re.search(rf"^{metric}(?:\{{[^}}]*\}})? (\S+)", page, flags=re.MULTILINE)
-            if found is None:
-                raise RuntimeError(f"{member.name} does not report the metric {metric}")
-            values.append(int(float(found[1])))
-        return values
-
     def database_bytes(self) -> int:
         """Returns the size of the largest member's database, to which the quota applies."""
-        return max(self._metric_values("etcd_mvcc_db_total_size_in_bytes"))
+        return int(max(member.metric("etcd_mvcc_db_total_size_in_bytes") for member in self.members))
 
     def durability_levels(self) -> set[str]:
         """Returns the durability levels that the members detected. The set is empty if they detect none."""
@@ -229,7 +218,6 @@ class RaftKVCluster(Cluster):
         make: Callable[..., NodeProcess] = NodeProcess,
     ) -> None:
         flags = ("--minimum-durability", "process", *extra) if adr_directory else extra
-        flags += ("--audit-log-path=stdout",) if login else ()  # as in a default cluster
         super().__init__(size, directory, flags, partial(OtherBuild, binary=binary) if binary else make, login)
         if adr_directory is not None:
             self._place_logs("--adr-path", adr_directory)

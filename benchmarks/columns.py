@@ -1,4 +1,4 @@
-"""The kinds of clusters that the benchmark targets compare. All of them use TLS and authentication (`security.py`)."""
+"""The kinds of clusters that the benchmark targets compare. They use TLS and authentication (`security.py`)."""
 
 from __future__ import annotations
 

@@ -5,11 +5,10 @@ all equally. A result is the median over the rounds, with its spread. A verdict 
 Each column has a durability level, which names the worst failure that an acknowledged write survives. Only equal
 guarantees are comparable.
 
-    make bench                            the published rows, which take about an hour on a two-core machine
-    make bench ROWS=all-puts,low-rate     selected rows
+    make bench ETCD=/path/to/etcd         the published rows, which require etcd's `benchmark` tool beside that binary
+    make bench ROWS=all-puts,low-rate     selected rows, beside Debian's etcd
     make bench ROWS=restarts              failed requests during restarts and crashes
     make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV
-    make bench ETCD=/path/to/etcd         compares with that binary instead of Debian's
     python -m benchmarks.compare_with_etcd --list      lists the rows' names
 
 The results are written to build/bench/, with every sample, the machine and the commit.
@@ -280,6 +279,11 @@ def main(arguments: list[str]) -> int:
         rows = chosen(options.rows or ("baseline" if options.baseline else "published"))
         setup = Setup(etcd_directory(), options.disk, baseline=options.baseline)
         machine = this_machine() | {"etcd": etcd_version(setup.etcd)}
+        if any(row in GROUPS["go"] for row in rows) and not (setup.etcd / "benchmark").exists():
+            raise ValueError(
+                "etcd's benchmark tool is missing. Put it next to the binary that ETCD names, or select other rows, "
+                "such as ROWS=requests,media"
+            )
         if any(row in GROUPS["baseline"] for row in rows):
             machine["baseline"] = baseline_version(options.baseline)
     except (ValueError, PackageUnavailable) as error:

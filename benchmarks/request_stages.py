@@ -285,8 +285,6 @@ class GoLoad:
         tool = setup.etcd / "benchmark"
 
         def measure(cluster: Cluster, wanted: Wanted) -> Figures:
-            if not tool.exists():
-                raise RuntimeError("etcd's benchmark tool is missing; put it next to the binary that ETCD names")
             with cluster.channel() as channel:
                 existing = rpc_pb2.PutRequest(key=b"existing", value=bytes(VALUE_BYTES))
                 rpc_pb2_grpc.KVStub(channel).Put(existing, timeout=_TIMEOUT_SECONDS)

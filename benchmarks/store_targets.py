@@ -185,7 +185,8 @@ STORE_STAGES: dict[str, Stage] = {
 
 
 def _wait_rows(row: StageRows, title: str) -> list[Row]:
-    waits = (row(name, f"the same: longest wait of a {name.replace('-', ' ')}", "ms") for name in REQUESTS)
+    timeout_ms = 7000  # A request that waits longer fails (docs/reference/limits.md).
+    waits = (row(name, f"the same: longest wait of a {name.replace('-', ' ')}", "ms", timeout_ms) for name in REQUESTS)
     return [row("time", title, "ms"), *waits]
 
 
