@@ -275,11 +275,14 @@ def test_stalled_readers_block_no_other_call_and_lose_no_data(launch: Callable[.
         stopped = [channel.stream_stream(MUTE)(iter(()), timeout=60) for _ in range(20)]
         ids = [server.event(native.EV_STREAM_OPEN, n)[1] for n in range(1, 21)]
         sent = 0
-        for call_id in ids:
-            while server.engine.stream_send([(call_id, bytes(100_000))])[0] < MIB:
+        # The I/O thread moves data into the client's flow-control windows meanwhile, until those are full.
+        while (queued := server.engine.streams_queued_bytes()) <= 7 * MIB:
+            assert sent < 2000, "the streams are reported full below the connection's limit"
+            for call_id in ids:
+                while server.engine.stream_send([(call_id, bytes(100_000))])[0] < MIB:
+                    sent += 1
                 sent += 1
-            sent += 1
-        assert 7 * MIB < server.engine.streams_queued_bytes() < 11 * MIB
+        assert queued < 11 * MIB
         for number, reading in enumerate((channel, other)):
             assert reading.unary_unary(ECHO)(b"still here", timeout=10) == b"still here"
             call = reading.stream_stream(FLOOD)(iter([b"3 1000"]), timeout=60)
