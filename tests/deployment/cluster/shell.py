@@ -37,14 +37,17 @@ def _executables() -> tempfile.TemporaryDirectory[str]:
     return directory
 
 
-def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:
-    """Runs a command from the repository's root, with its placeholders replaced. Returns its output."""
+def shell(command: str, placeholders: Mapping[str, str] | None = None, *, setup: str = "") -> str:
+    """Runs `setup` and then a command from the repository's root, and returns the output.
+
+    Placeholders are replaced only in the command, because a temporary path in `setup` may contain one.
+    """
     for placeholder, value in (placeholders or {}).items():
         assert placeholder in command, f"{command!r} no longer has {placeholder!r}"
         command = command.replace(placeholder, value)
     path = os.pathsep.join((_executables().name, str(Path(helm_program()).parent), os.environ["PATH"]))
     done = subprocess.run(
-        ["bash", "-e", "-c", command],
+        ["bash", "-e", "-c", f"{setup}\n{command}"],
         cwd=ROOT,
         env={**os.environ, "PATH": path},
         capture_output=True,
@@ -62,14 +65,15 @@ class Workstation:
 
     def __init__(self, kubectl: Kubectl, directory: Path) -> None:
         self._kubeconfig = shutil.copy(kubectl.kubeconfig, directory / "kubeconfig")
-        self._prelude = [f"cd {directory}", f"export KUBECONFIG={self._kubeconfig} HOME={directory}"]
+        self._setup = f"cd {directory}; export KUBECONFIG={self._kubeconfig} HOME={directory}"
+        self._prelude: list[str] = []
         self.run(f"kubectl config set-context --current --namespace={kubectl.namespace}")
 
     def run(self, command: str, placeholders: dict[str, str] | None = None) -> str:
         if command.startswith(procedures.TOOLBOX_PROMPT):
             open_shell = procedures.USE_TOOLBOX.steps()[2].replace(" -it ", " ")
             command = f"{open_shell} -c {shlex.quote(command.removeprefix(procedures.TOOLBOX_PROMPT))}"
-        return shell("; ".join([*self._prelude, command]), placeholders)
+        return shell("; ".join([*self._prelude, command]), placeholders, setup=self._setup)
 
     @contextmanager
     def toolbox(self, create: str = "") -> Iterator[None]:
