@@ -19,12 +19,12 @@ def _passes(world: World) -> list[str]:
     return kinds
 
 
-def test_a_new_cluster_retains_its_secrets_in_one_pass_and_needs_one_pass_per_kind_of_user_change() -> None:
+def test_a_new_cluster_retains_its_secrets_in_one_pass_and_groups_its_user_changes() -> None:
     world = World()
     world.apply(sample(3))
     passes = Counter(_passes(world))
     assert passes["SetSecretOwners"] == 1
-    assert passes["ChangeAccounts"] <= 8
+    assert passes["ChangeAccounts"] <= 10  # Each user and the role index are added in a pass of their own.
     assert passes["NoteConfiguration"] <= 7
 
 
