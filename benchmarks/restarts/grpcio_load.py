@@ -31,8 +31,10 @@ def grpcio_load(endpoints: str, security: Security) -> Iterator[Report]:
     """Sends puts during the block. The report is filled in afterwards."""
     report, stop = Report(), threading.Event()
     credentials = grpc.ssl_channel_credentials(security.ca_file.read_bytes())
+    # gRPC would otherwise check the certificate against the whole list.
+    options = (*_QUICK_RECONNECTS, ("grpc.default_authority", endpoints.partition(",")[0]))
     with (
-        grpc.secure_channel(f"ipv4:{endpoints}", credentials, _QUICK_RECONNECTS) as channel,
+        grpc.secure_channel(f"ipv4:{endpoints}", credentials, options) as channel,
         ThreadPoolExecutor(1) as pool,
     ):
         sender = pool.submit(_send, channel, stop, report)
