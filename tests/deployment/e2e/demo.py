@@ -20,6 +20,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from raftkv_node.util.boot import boot_id
 from raftkv_playground.supervisor import CONTROL_PLANE
 
 from tests.deployment.e2e.host_control import own_namespace
@@ -108,7 +109,11 @@ def scale_in(kubectl: Kubectl) -> None:
 
 
 def kill_a_node_process(kubectl: Kubectl) -> None:
-    """Sends SIGKILL to one member's process. Its pod restarts it with its existing log."""
+    """Sends SIGKILL to one member's process. Its pod restarts it with its existing log.
+
+    On a host without a boot ID, such as gVisor, the member cannot rule out a reboot. It then distrusts a log buffer at
+    the level `process`, unless that is on a tmpfs, and the operator replaces the member.
+    """
     victim = next(iter(sorted(member_pods(kubectl))))
     restarts = _container_status(kubectl, victim)["restartCount"]
     pids = processes(rf"raftkv node .*--name[= ]{victim.rsplit('-', 1)[0]}\b", kubectl.folder)
@@ -117,8 +122,14 @@ def kill_a_node_process(kubectl: Kubectl) -> None:
         return
     for pid in pids:
         os.kill(pid, signal.SIGKILL)
-    # The cluster's status can still describe the killed process, so only the pod shows that the new one serves.
-    took = wait_until(f"a restart of {victim}", lambda: _is_ready_again(kubectl, victim, restarts), _STEP_SECONDS)
+
+    def has_recovered() -> bool:
+        # The cluster's status can still describe the killed process, so only the pod shows that the new one serves.
+        if victim not in member_pods(kubectl):
+            return not boot_id()
+        return _is_ready_again(kubectl, victim, restarts)
+
+    took = wait_until(f"the recovery of {victim}", has_recovered, _STEP_SECONDS)
     took += wait_until("three ready members", lambda: settled(kubectl, 3), _STEP_SECONDS)
     print_progress(f"node process of {victim} killed; ready again after {took:.1f} s")
 
