@@ -249,8 +249,9 @@ coverage: venv
 ## Run the node's tests and the simulation on the compiled modules, and the operator on its in-memory model.
 test-compiled: test-compiled-node test-compiled-core
 
+# These tests mostly wait for elections and timeouts, so two workers leave half of two CPUs idle.
 test-compiled-node: compiled
-	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) $(BY_FILE) --suite compiled
+	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) $(BY_FILE) -n 3 --suite compiled
 
 # These tests have no deadlines, so they use the CPU time in which other suites wait (`BACKGROUND` in tools/suites.py).
 test-compiled-core: compiled
