@@ -131,7 +131,8 @@ def test_three_members_serve_as_kubeadms_external_etcd(tmp_path: Path) -> None:
     """Uses the systemd unit's configuration file, with certificates that kubeadm issues from one CA."""
     members: list[tuple[Host, Process]] = []
     for number, address in enumerate(HOSTS):
-        host = Host(tmp_path / f"etcd-{number + 1}", number, {"local": {}})
+        # A member checks a peer's source address. On one machine, that is the address to which the peer connects.
+        host = Host(tmp_path / f"etcd-{number + 1}", number, {"local": {"peerCertSANs": list(HOSTS)}})
         if number:
             (host.pki / "etcd").mkdir(parents=True)
             for name in ("ca.crt", "ca.key"):
