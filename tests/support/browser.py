@@ -49,6 +49,10 @@ class Tab:
             while not await self.ask(f"Boolean({expression})"):
                 await asyncio.sleep(0.1)
 
+    async def click(self, selector: str, seconds: float) -> None:
+        """Waits for an element, and clicks it in the same evaluation, so that the page cannot remove it in between."""
+        await self.until(f"(found => found && (found.click(), true))(document.querySelector({selector!r}))", seconds)
+
     async def screenshot(self, path: Path) -> None:
         """Saves a screenshot as a PNG."""
         path.write_bytes(base64.b64decode((await self._do("Page.captureScreenshot"))["data"]))

@@ -45,6 +45,7 @@ def _number(name: str) -> str:
 async def _wait_until_serving(tab: Tab) -> None:
     """Waits until all members are running, and new writes are acknowledged and read back."""
     await tab.until(f"{_MEMBERS.format('')} == 3 && {_MEMBERS.format('.gone')} == 0", SECONDS)
+    await tab.until("lastChecked > 0", SECONDS)  # The page can list the members before its load has started.
     before, rounds = await tab.ask(_number("acknowledged")), await tab.ask("lastChecked")
     await tab.until(f"{_number('acknowledged')} > {before + 100} && lastChecked > {rounds + 1}", SECONDS)
     if PICTURE:
@@ -56,18 +57,18 @@ async def _inject_faults_and_check(address: str, folder: Path) -> None:
         await tab.open(address)
         await _wait_until_serving(tab)
         await tab.ask(_RECORD_LABELS)
-        await tab.ask("document.querySelector('.member.leads button').click()")
+        await tab.click(".member.leads button", SECONDS)  # No member is marked while the leader's scrape times out.
         await tab.until(_MEMBERS.format(".gone"), SECONDS)
         await _wait_until_serving(tab)
-        await tab.ask("document.getElementById('stall').click()")
+        await tab.click("#stall", SECONDS)
         await tab.until("document.getElementById('stall').className == 'on'", SECONDS)
         await _wait_until_serving(tab)  # the log buffers absorb the writes meanwhile
         await tab.until(_HINT.format("Writes continue"), SECONDS)
-        await tab.ask("document.getElementById('kill-all').click()")
+        await tab.click("#kill-all", SECONDS)
         await tab.until(_HINT.format("cannot start until its disk resumes"), SECONDS)
         await tab.until("document.body.innerText.split('log buffer: usage unknown').length == 4", SECONDS)
         assert not re.search("no log buffer|[Ww]rites continue", await tab.ask("document.body.innerText"))
-        await tab.ask("document.getElementById('stall').click()")
+        await tab.click("#stall", SECONDS)
         await _wait_until_serving(tab)
         assert await tab.ask("document.getElementById('lost').textContent") == "0"
         assert {"leader killed", "disks stalled", "all members killed"} <= set(await tab.ask("[...labels]"))
