@@ -15,6 +15,8 @@ from raftkv_node import _engine as native
 from tests.support.engine.harness import CHAT, ECHO, FAIL, FLOOD, HANG, MUTE, SIZE, Harness, wait_for
 
 MIB = 1 << 20
+FIXED_WINDOWS = [("grpc.http2.bdp_probe", 0)]
+"""Channel options for a client that does not read. Otherwise timing decides how much gRPC receives for it."""
 
 
 @pytest.fixture
@@ -228,7 +230,7 @@ def test_handler_is_notified_when_a_slow_client_drains_a_full_send_queue(
     launch: Callable[..., Harness],
 ) -> None:
     server = launch(stream_queue_high_bytes=MIB).start()
-    with grpc.insecure_channel(server.target) as channel:
+    with grpc.insecure_channel(server.target, options=FIXED_WINDOWS) as channel:
         call = channel.stream_stream(MUTE)(iter(()), timeout=60)
         _, call_id, *_ = server.event(native.EV_STREAM_OPEN)
         sent = 0
@@ -247,7 +249,7 @@ def test_streams_that_together_exceed_the_connection_buffer_limit_are_throttled_
 ) -> None:
     """Each stream is below its own limit, but together they exceed the connection's limit, as busy watches can."""
     server = launch(stream_queue_high_bytes=MIB, max_queued_bytes_per_connection=8 * MIB).start()
-    with grpc.insecure_channel(server.target) as channel:
+    with grpc.insecure_channel(server.target, options=FIXED_WINDOWS) as channel:
         calls = [channel.stream_stream(MUTE)(iter(()), timeout=60) for _ in range(20)]
         ids = [server.event(native.EV_STREAM_OPEN, n)[1] for n in range(1, 21)]
         sizes = server.engine.stream_send([(call_id, bytes(700_000)) for call_id in ids])

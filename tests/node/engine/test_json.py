@@ -256,16 +256,14 @@ def test_stream_messages_are_queued_until_the_client_reads_them(gateway: Harness
     with socket.create_connection(("127.0.0.1", gateway.port), timeout=20) as sock:
         sock.sendall(b"POST /v9/mute HTTP/1.1\r\n\r\n")
         _, call_id, *_ = gateway.event(native.EV_STREAM_OPEN)
-        message = blob(100_000)
-        sent = 0
-        while gateway.engine.stream_send([(call_id, message)])[0] < 2_000_000:
-            sent += 1
+        sent = 150  # The kernel's socket buffers take several megabytes, although the client does not read.
+        assert gateway.engine.stream_send([(call_id, blob(100_000))] * sent)[-1] >= 2_000_000
         assert gateway.of(native.EV_STREAM_DRAINED) == []
         gateway.engine.stream_close(call_id, 0, "")
         answer = http.client.HTTPResponse(sock)
         answer.begin()
         lines = answer.read().splitlines()
-    assert len(lines) == sent + 1
+    assert len(lines) == sent
     assert {len(line) for line in lines} == {len('{"result":{"blob":""}}') + (100_000 + 2) // 3 * 4}
     assert gateway.event(native.EV_STREAM_DRAINED)[1] == call_id
     assert gateway.engine.streams_queued_bytes() == 0
