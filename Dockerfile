@@ -8,6 +8,10 @@
 # Each step copies only the files that it needs. A Python change therefore rebuilds neither the engine nor the
 # dependencies, and a change to the operator compiles nothing.
 ARG BASE=debian:trixie-slim
+# Debian's Rust is too old. The build takes only the toolchain from this image.
+ARG RUST_IMAGE=rust:1.100-slim-trixie
+
+FROM ${RUST_IMAGE} AS rust
 
 FROM ${BASE} AS python
 # A new value makes Docker repeat the next step instead of using its cache. `make image REFRESH=1` passes the time.
@@ -25,8 +29,10 @@ RUN if [ -n "$DEBIAN_MIRROR" ]; then \
 
 FROM python AS tools
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends cargo gcc libc6-dev libssl-dev patch pkg-config python3-dev python3-venv \
+ && apt-get install --yes --no-install-recommends gcc libc6-dev libssl-dev patch pkg-config python3-dev python3-venv \
  && rm -rf /var/lib/apt/lists/*
+COPY --from=rust /usr/local/rustup/toolchains/* /opt/rust/
+ENV PATH=/opt/rust/bin:$PATH
 WORKDIR /src
 # Mirrors of PyPI and crates.io (docs/build.md). The finished images do not derive from this stage, so they contain neither URL.
 ARG PIP_INDEX_URL=""

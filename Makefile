@@ -269,7 +269,7 @@ package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 
 ## Follow the README on several kinds of hosts, from a tarball of HEAD. This requires the package runsc.
-## ONLY=docker,small,nobarrier,gvisor,windows,arm64,python
+## ONLY=docker,small,nobarrier,gvisor,windows,arm64,oldrust,python
 test-fresh-machine: venv
 	$(BIN)/python -m tests.deployment.hosts.fresh_machine $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 

@@ -125,7 +125,7 @@ COMPILED = (
 )
 BUILDS = {"bdist_wheel", "build", "build_ext"}
 BUILDS_THE_ENGINE = BUILDS | {"develop", "dist_info", "editable_wheel", "install"}
-CARGO_AT_LEAST = (1, 85)
+CARGO_AT_LEAST = (1, 100)
 
 
 def need_supported_python() -> None:

@@ -4,7 +4,7 @@
 #   PLATFORMS=linux/amd64,linux/arm64   with PUSH, by docker's buildx and an emulator or a builder for each
 #   BASE=...    another base image; BUILD_OPTIONS=...   more options for docker build
 #   REFRESH=1   pulls the base image again, and updates its packages
-#   DEBIAN_MIRROR, PIP_INDEX_URL, CARGO_INDEX_URL   replace the sources of the downloads (docs/build.md)
+#   DEBIAN_MIRROR, PIP_INDEX_URL, CARGO_INDEX_URL, RUST_IMAGE   replace the sources of the downloads (docs/build.md)
 #   TAG_SUFFIX=-arm64   is appended to the version in each tag
 #   COSIGN_KEY=FILE   signs what was pushed
 set -euo pipefail
@@ -35,7 +35,7 @@ if [ -n "${PLATFORMS:-}" ] && ! docker buildx version >/dev/null 2>&1; then
 fi
 build=(docker build)
 [ -z "${PLATFORMS:-}" ] || build=(docker buildx build --platform "$PLATFORMS" --push)
-for mirror in DEBIAN_MIRROR PIP_INDEX_URL CARGO_INDEX_URL; do
+for mirror in DEBIAN_MIRROR PIP_INDEX_URL CARGO_INDEX_URL RUST_IMAGE; do
   [ -z "${!mirror:-}" ] || build+=(--build-arg "$mirror")
 done
 

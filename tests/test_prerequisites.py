@@ -94,14 +94,50 @@ def test_all_missing_packages_are_listed_with_the_install_command_for_the_linux_
 
 
 @pytest.mark.parametrize(
-    ("script", "recent"),
-    [("echo cargo 1.75.0", False), ("echo cargo 1.85.0", True), ("echo cargo 1.100.1", True), ("exit 1", False)],
+    ("script", "pinned", "is_used"),
+    [
+        ("echo cargo 1.99.1", "", False),
+        (f"echo cargo {binaries.RUST_VERSION}.1", "", True),
+        (f"echo cargo {binaries.RUST_VERSION}.1", "1", True),
+        ("echo cargo 1.999.0", "", True),
+        ("echo cargo 1.999.0", "1", False),
+        ("exit 1", "", False),
+    ],
 )
 @pytest.mark.parametrize("name", ["cargo", "rustc"])
-def test_an_old_or_broken_rust_is_not_used(replace_binary, name, script, recent):
+def test_only_a_usable_version_of_rust_is_used(replace_binary, monkeypatch, name, script, pinned, is_used):
+    monkeypatch.setenv("PINNED_RUST", pinned)
     for binary in ("cargo", "rustc"):
-        replace_binary(binary, script if binary == name else "echo 1.90.0")
-    assert binaries.has_recent_rust() is recent
+        replace_binary(binary, script if binary == name else f"echo {binaries.RUST_VERSION}.0")
+    assert binaries.has_usable_rust() is is_used
+
+
+def test_an_earlier_download_does_not_hide_a_usable_rust(replace_binary, tmp_path, monkeypatch):
+    links = tmp_path / "bin"
+    links.mkdir()
+    replace_binary("downloaded", "echo 1.95.0")
+    for name in ("cargo", "rustc"):
+        replace_binary(name, f"echo {binaries.RUST_VERSION}.0")
+        (links / name).symlink_to(tmp_path / "downloaded")
+    monkeypatch.setenv("PATH", str(links), prepend=os.pathsep)
+    monkeypatch.setattr(binaries, "BINARIES", links)
+    monkeypatch.setattr(binaries, "installed", pytest.fail)
+    binaries.link_rust()
+    assert list(links.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("file", "text"),
+    [
+        ("Dockerfile", "RUST_IMAGE=rust:1.{}-"),
+        ("setup.py", "CARGO_AT_LEAST = (1, {})"),
+        ("docs/build.md", "| cargo and rustc | 1.{} or later"),
+        ("docs/build.md", "`rust:1.{}-"),
+        ("docs/install.md", "Rust 1.{} or later"),
+    ],
+)
+def test_the_build_files_and_the_manual_state_the_required_version_of_rust(file, text):
+    assert text.format(binaries.RUST_VERSION.removeprefix("1.")) in (ROOT / file).read_text()
 
 
 @pytest.mark.parametrize(

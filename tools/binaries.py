@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import operator
 import os
 import re
 import shutil
@@ -29,8 +30,9 @@ from tools.conda import channel, installed
 from raftkv_playground import programs
 from raftkv_playground.conda import DownloadError
 
-RUST = "rust=1.95"
-"""The toolchain for machines without a recent one. PINNED_RUST=1 always uses it, because each clippy adds lints."""
+RUST_VERSION = tomllib.loads((ROOT / "node/native/Cargo.toml").read_text())["package"]["rust-version"]
+RUST = f"rust={RUST_VERSION}"
+"""The toolchain for machines without a usable one."""
 _RUST_BINARIES = ("cargo", "rustc", "rustdoc", "cargo-clippy", "clippy-driver", "cargo-fmt", "rustfmt")
 _VERSION_SECONDS = 60
 _Result = TypeVar("_Result")
@@ -87,12 +89,16 @@ def _version(path: str, *arguments: str) -> tuple[int, ...]:
     return tuple(map(int, found.groups())) if found else ()
 
 
-def has_recent_rust() -> bool:
-    """Whether the cargo and the rustc on PATH can build the engine. Most distributions package an older version."""
-    declared = tomllib.loads((ROOT / "node/native/Cargo.toml").read_text())["package"]["rust-version"]
-    required = tuple(map(int, declared.split(".")[:2]))
-    paths = map(shutil.which, ("cargo", "rustc"))
-    return all(path and _version(path, "--version") >= required for path in paths)
+def has_usable_rust() -> bool:
+    """Whether the machine's own cargo and rustc can build the engine. Most distributions package an older version.
+
+    PINNED_RUST=1 also rejects a newer version, because each clippy adds lints.
+    """
+    required = tuple(map(int, RUST_VERSION.split(".")))
+    is_usable = operator.eq if os.environ.get("PINNED_RUST") else operator.ge
+    own = os.pathsep.join(directory for directory in os.get_exec_path() if Path(directory) != BINARIES)
+    paths = (shutil.which(name, path=own) for name in ("cargo", "rustc"))
+    return all(path and is_usable(_version(path, "--version"), required) for path in paths)
 
 
 def control_plane() -> programs.Programs:
@@ -132,6 +138,19 @@ def _link(package: str, *names: str) -> None:
         link.symlink_to(directory / link.name)
 
 
+def link_rust() -> None:
+    """Downloads Rust unless the machine's own is usable. Exits if the download fails."""
+    if has_usable_rust():
+        for name in _RUST_BINARIES:  # An earlier download would hide the machine's own version.
+            (BINARIES / name).unlink(missing_ok=True)
+        return
+    try:
+        _link(RUST, *_RUST_BINARIES)
+    except PackageUnavailable as error:
+        remedy = f"Install Rust {RUST_VERSION} from https://rustup.rs or set CONDA_FORGE_URL, and run make again."
+        sys.exit(f"{error}\n{remedy}")
+
+
 def link_clients(*, retry: bool = False) -> None:
     """Downloads the optional clients, unless a download from the same channel has failed before.
 
@@ -161,11 +180,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--retry", action="store_true", help="repeat a failed download of kubectl or etcdctl")
     options = parser.parse_args()
-    if os.environ.get("PINNED_RUST") or not has_recent_rust():
-        try:
-            _link(RUST, *_RUST_BINARIES)
-        except PackageUnavailable as error:
-            sys.exit(f"{error}\nInstall Rust from https://rustup.rs or set CONDA_FORGE_URL, and run make again.")
+    link_rust()
     link_clients(retry=options.retry)
 
 

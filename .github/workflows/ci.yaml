@@ -11,7 +11,7 @@ permissions:
   contents: read
 
 env:
-  PINNED_RUST: "1" # Use the version in tools/binaries.py instead of the runner's, whose clippy changes every six weeks.
+  PINNED_RUST: "1" # Use the version in node/native/Cargo.toml even if the runner's is newer, because each clippy adds lints.
 
 jobs:
   make:

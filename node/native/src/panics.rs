@@ -3,7 +3,7 @@
 //! A panic is printed to standard error as usual, unless no process is reading that stream. The write would then block,
 //! and so would the thread that has to detect the engine's failure. The member would hang instead of exiting.
 
-use rustix::event::{poll, PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags, poll};
 use rustix::time::Timespec;
 use std::os::fd::AsFd;
 use std::panic;

@@ -1,7 +1,8 @@
 """Follows the README on a table of hosts: `make test-fresh-machine`.
 
 An ordinary user unpacks `git archive HEAD` in a container of a minimal Debian, in a long path with a space. The only
-packages that are added are make and those that `make up` asks for. The hosts then share that checkout and its build.
+packages that are added are make and those that `make up` asks for. The hosts then share that checkout and its build,
+and mount this machine's Rust toolchain.
 A container's options only take away from Docker's defaults, or imitate another host's mounts.
 """
 
@@ -24,8 +25,9 @@ from pathlib import Path
 
 from tests.deployment.hosts import old_binaries, readme, workflow
 from tests.deployment.hosts.containers import SHARED, USER, Machine, container, delete_shared
-from tests.deployment.image.build import base_image, missing_prerequisite
+from tests.deployment.image.build import base_image, missing_prerequisite, rust_toolchain
 from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable, binaries
+from tools.conda import installed
 
 _NEWEST_PYTHON = "3.15"
 _KILL_ALL = "tests.deployment.hosts.kill_all"
@@ -45,12 +47,13 @@ def _prepare_checkout() -> None:
     with container(image=base_image()) as machine:
         machine.run("tar -x", stdin=_run("git", "archive", "HEAD"))
         readme.install_prerequisites(machine)
+        machine.run("ln -s /opt/rust/bin/{cargo{,-clippy,-fmt},clippy-driver,rust{c,doc,fmt}} /usr/local/bin", "root")
         _run("docker", "commit", machine.container, SHARED)
 
 
-def _machine(*options: str, user: str = USER) -> AbstractContextManager[Machine]:
+def _machine(*options: str, user: str = USER, rust: Path | None = None) -> AbstractContextManager[Machine]:
     _prepare_checkout()
-    return container(*options, user=user)
+    return container(f"--volume={rust or rust_toolchain()}:/opt/rust:ro", *options, user=user)
 
 
 def _follow_readme(*options: str, tests: str = _HOST_TESTS) -> None:
@@ -133,6 +136,13 @@ def arm64() -> None:
         machine.run(f"make venv; tests/deployment/hosts/arm64.sh; .venv/bin/python -m {_KILL_ALL} build/arm64/raftkv")
 
 
+def oldrust() -> None:
+    """An ordinary user with the Rust of Ubuntu 24.04, for whom make downloads the required version."""
+    installed(binaries.RUST)  # A mirror that lags behind conda-forge skips this host.
+    with _machine(rust=installed("rust=1.75").parent) as machine:
+        machine.run("cargo --version; make test-rust")
+
+
 def python() -> None:
     """The newest Python. It replaces the shared environment, so it runs last."""
     with _machine() as machine:
@@ -141,7 +151,7 @@ def python() -> None:
     _follow_readme(tests="make test")
 
 
-HOSTS = {host.__name__: host for host in (docker, small, nobarrier, gvisor, windows, arm64, python)}
+HOSTS = {host.__name__: host for host in (docker, small, nobarrier, gvisor, windows, arm64, oldrust, python)}
 
 
 def _result(host: Callable[[], None]) -> str:

@@ -10,7 +10,6 @@ VERSION_COMMANDS = {
     "kubernetes-client=1.17": ("kubectl version --client",),
     "etcd=3.3": ("etcd --version", "etcdctl --version"),
     "go-nocgo=1.12": ("go version",),
-    "rust=1.75": ("cargo --version", "rustc --version"),
 }
 """For each package on conda-forge, the commands that print the versions of its binaries."""
 

@@ -1,7 +1,7 @@
 """Builds the Dockerfile's images for the image tests and for the real cluster, which share one build cache.
 
 No registry is needed: the base image is created with debootstrap. The machine's own CAs are added to that base, as they
-would be behind a company's proxy.
+would be behind a company's proxy. An image of this machine's Rust toolchain replaces the official one.
 """
 
 from __future__ import annotations
@@ -33,10 +33,18 @@ def _succeeds(*command: str, environment: dict[str, str] | None = None) -> bool:
     return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0
 
 
+@cache
+def rust_toolchain() -> Path:
+    """The directory with the `bin` and `lib` of the rustc on PATH."""
+    return Path(subprocess.check_output(["rustc", "--print=sysroot"], text=True).strip())
+
+
 def missing_prerequisite() -> str | None:
     """The reason why images cannot be built on this machine, or None."""
     if shutil.which("docker") is None or not _succeeds("docker", "info"):
         return "no Docker engine answers on this machine"
+    if shutil.which("rustc") is None or rust_toolchain() == Path("/usr"):
+        return "the images require a Rust toolchain in a directory of its own, such as rustup's"
     if _succeeds("docker", "image", "inspect", _BASE):
         return None
     if shutil.which("debootstrap") is None:
@@ -91,6 +99,17 @@ def base_image() -> str:
     return _BASE
 
 
+def _rust_image() -> str:
+    """The name of an image that has this machine's toolchain where the official image has its own."""
+    name = f"raftkv-test-rust:{subprocess.check_output(['rustc', '--version'], text=True).split()[1]}"
+    with _exclusively(name), tempfile.NamedTemporaryFile() as archive:
+        if not _succeeds("docker", "image", "inspect", name):
+            move = "--transform=s,^,usr/local/rustup/toolchains/host/,S"
+            _run("tar", "-C", str(rust_toolchain()), move, "-cf", archive.name, "bin", "lib")
+            _run("docker", "import", archive.name, name)
+    return name
+
+
 def build(context: Path, name: str, target: str, *arguments: str) -> str:
     """Builds a stage of a directory's Dockerfile, or the last stage if `target` is empty. Returns `name`."""
     options = [f"--build-arg={argument}" for argument in arguments] + ([f"--target={target}"] if target else [])
@@ -103,4 +122,4 @@ def build(context: Path, name: str, target: str, *arguments: str) -> str:
 def product_image(target: str = "") -> str:
     """Builds a stage of the product's Dockerfile from the working tree. Returns the image's name."""
     name = f"raftkv-test-{target}" if target else "raftkv-test"
-    return build(ROOT, name, target, f"BASE={base_image()}", *_UNOPTIMIZED)
+    return build(ROOT, name, target, f"BASE={base_image()}", f"RUST_IMAGE={_rust_image()}", *_UNOPTIMIZED)

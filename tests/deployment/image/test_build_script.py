@@ -84,7 +84,7 @@ def test_the_digest_in_the_target_registry_is_printed(tmp_path: Path) -> None:
     assert f"built docker.io/team/raftkv:{_VERSION} with the digest sha256:2\n" in done.stdout
 
 
-@pytest.mark.parametrize("name", ["DEBIAN_MIRROR", "PIP_INDEX_URL", "CARGO_INDEX_URL"])
+@pytest.mark.parametrize("name", ["DEBIAN_MIRROR", "PIP_INDEX_URL", "CARGO_INDEX_URL", "RUST_IMAGE"])
 def test_a_mirror_reaches_the_build_without_appearing_in_its_arguments(tmp_path: Path, name: str) -> None:
     done, calls = _make_image(tmp_path, f"printenv {name}", **{name: "https://mirror.example"})
     assert done.stdout.count("https://mirror.example") == 3 == sum(f"--build-arg {name} " in call for call in calls)

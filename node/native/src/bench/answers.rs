@@ -3,7 +3,7 @@
 use super::beats::Beats;
 use super::clients::Clients;
 use super::fields;
-use super::http2::{self, status, Receiver, Status};
+use super::http2::{self, Receiver, Status, status};
 use super::plan::{Plan, STAMP_BYTES};
 use super::stats::Stats;
 use std::collections::HashMap;

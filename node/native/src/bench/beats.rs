@@ -31,11 +31,7 @@ fn nanoseconds(duration: Duration) -> u64 {
 }
 
 fn up_to(most: u64, choice: &mut Choice) -> u64 {
-    if most == 0 {
-        0
-    } else {
-        choice.random() % most
-    }
+    if most == 0 { 0 } else { choice.random() % most }
 }
 
 impl Beats {

@@ -1,7 +1,7 @@
 //! The simulated clients of a load: their current calls, their captured values, and how those are patched into the next
 //! request.
 
-use super::choice::{key_digits, long_varint, Choice};
+use super::choice::{Choice, key_digits, long_varint};
 use super::fields;
 use super::plan::{Capture, Memory, Patch, Plan, When};
 

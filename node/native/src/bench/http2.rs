@@ -313,7 +313,7 @@ impl Connection {
                     return Err(io::Error::new(
                         ErrorKind::UnexpectedEof,
                         "closed by the server",
-                    ))
+                    ));
                 }
                 ReadOutcome::Bytes(n) => {
                     taken += n;
@@ -437,9 +437,9 @@ impl Connection {
     }
 
     fn on_settings(&mut self, payload: &[u8]) -> io::Result<()> {
-        for setting in payload.chunks_exact(6) {
-            let id = u16::from_be_bytes([setting[0], setting[1]]);
-            let value = u32::from_be_bytes([setting[2], setting[3], setting[4], setting[5]]);
+        for &[id_high, id_low, value @ ..] in payload.as_chunks::<6>().0 {
+            let id = u16::from_be_bytes([id_high, id_low]);
+            let value = u32::from_be_bytes(value);
             match id {
                 SETTING_HEADER_TABLE_SIZE if value < MIN_TABLE_BYTES => {
                     return Err(io::Error::other(format!(

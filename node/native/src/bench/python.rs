@@ -6,7 +6,7 @@ use crate::bench::plan::{
 };
 use crate::bench::run::{self, WAKE};
 use crate::bench::stats::{Phase, Shared, Stats};
-use crate::transport::net::tls::{TlsConfig, HTTP2};
+use crate::transport::net::tls::{HTTP2, TlsConfig};
 use mio::Waker;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -387,12 +387,11 @@ impl Load {
     fn wait(&self, py: Python<'_>, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout, "timeout")?;
         let ended = py.detach(|| self.shared.wait(timeout));
-        if ended {
-            if let State::Running { thread, .. } = &mut *self.state() {
-                if thread.take().is_some_and(|thread| thread.join().is_err()) {
-                    return Err(PyRuntimeError::new_err("the load's thread has failed"));
-                }
-            }
+        if ended
+            && let State::Running { thread, .. } = &mut *self.state()
+            && thread.take().is_some_and(|thread| thread.join().is_err())
+        {
+            return Err(PyRuntimeError::new_err("the load's thread has failed"));
         }
         Ok(ended)
     }

@@ -9,7 +9,7 @@ use crate::bench::answers::{Answers, Owner, Owners, StreamState};
 use crate::bench::beats::Beats;
 use crate::bench::choice::Choice;
 use crate::bench::clients::{Client, Clients, KEPT_ANSWER_BYTES};
-use crate::bench::http2::{self, status, Connection};
+use crate::bench::http2::{self, Connection, status};
 use crate::bench::plan::{Operation, Plan};
 use crate::bench::stats::{End, Phase, Shared, Stats};
 use crate::transport::net::socket::{self, Socket};
@@ -19,14 +19,14 @@ use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use rustix::time::{
-    timerfd_create, timerfd_settime, Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags,
-    Timespec,
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
 };
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 pub const WAKE: Token = Token(usize::MAX - 1);

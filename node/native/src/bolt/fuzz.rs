@@ -40,7 +40,7 @@ fn read_all(data: &[u8]) {
             let Some((last, _)) = items.last() else {
                 break;
             };
-            assert!(items[0].0 >= start && items.windows(2).all(|two| two[0].0 < two[1].0));
+            assert!(items[0].0 >= start && items.is_sorted_by(|a, b| a.0 < b.0));
             start.clone_from(last);
             start.push(0);
         }

@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::FileExt;
 
 use super::page::{
-    element, Element, Found, Header, Meta, Root, BRANCH, HEADER_BYTES, LEAF, MAX_PAGE_BYTES,
-    ROOT_BYTES,
+    BRANCH, Element, Found, HEADER_BYTES, Header, LEAF, MAX_PAGE_BYTES, Meta, ROOT_BYTES, Root,
+    element,
 };
 
 /// Maximum tree depth. No valid file that fits on a disk has a deeper tree.

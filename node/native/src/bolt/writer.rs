@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::page::{
-    Header, Meta, Root, BRANCH, BUCKET, ELEMENT_BYTES, FREELIST, HEADER_BYTES, LEAF, MAX_KEY_BYTES,
-    MAX_VALUE_BYTES, META,
+    BRANCH, BUCKET, ELEMENT_BYTES, FREELIST, HEADER_BYTES, Header, LEAF, MAX_KEY_BYTES,
+    MAX_VALUE_BYTES, META, Meta, Root,
 };
 
 pub const PAGE_BYTES: usize = 4096;

@@ -11,7 +11,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use list::{id_bytes, mix, number, record_sum, Id, List, ID_BYTES};
+use list::{ID_BYTES, Id, List, id_bytes, mix, number, record_sum};
 
 type Bytes<'py> = Bound<'py, PyBytes>;
 

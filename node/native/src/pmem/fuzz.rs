@@ -5,7 +5,7 @@
 
 use super::image::{classify_tail, walk};
 use super::index::LogIndex;
-use super::record::{self, Codec, NewRecord, ALIGN_BYTES};
+use super::record::{self, ALIGN_BYTES, Codec, NewRecord};
 
 /// Parses an LSN, a generation and a checksum seed from the start of the input, and returns them with the remaining
 /// bytes. Returns `None` if the input is too short.

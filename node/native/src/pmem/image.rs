@@ -8,7 +8,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 
-use super::record::{self, Codec, LogCorrupt, ALIGN_BYTES, HEADER_BYTES};
+use super::record::{self, ALIGN_BYTES, Codec, HEADER_BYTES, LogCorrupt};
 use super::ring::DATA_OFFSET_BYTES;
 
 const PAGE_BYTES: usize = 4096;
@@ -107,7 +107,7 @@ impl RingImage {
     fn scan(&self, py: Python<'_>, start_lsn: u64, generation: u64, seed: u32) -> PyResult<Scan> {
         let mut reader = Reader::new(self, Codec { generation, seed });
         let size = self.data_bytes as u64;
-        if size == 0 || start_lsn % ALIGN_BYTES as u64 != 0 {
+        if size == 0 || !start_lsn.is_multiple_of(ALIGN_BYTES as u64) {
             return Err(PyValueError::new_err(
                 "an LSN must be a multiple of 64 bytes",
             ));

@@ -358,8 +358,7 @@ impl LogIndex {
     pub fn release(&self, lsn: u64) {
         let mut state = self.lock();
         // Entries are in LSN order, because a superseding entry also drops all entries after the one it replaces.
-        while state.entries.front().is_some_and(|entry| entry.lsn < lsn) {
-            let released = state.entries.pop_front().expect("a first entry");
+        while let Some(released) = state.entries.pop_front_if(|entry| entry.lsn < lsn) {
             let index = state.base.map_or(0, |(index, _)| index) + 1;
             state.base = Some((index, released.term));
         }

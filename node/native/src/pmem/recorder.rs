@@ -52,11 +52,10 @@ impl Recorder {
             offset: first,
             length: so_far,
         }) = self.events.last_mut()
+            && *first + *so_far == offset
         {
-            if *first + *so_far == offset {
-                *so_far += length;
-                return;
-            }
+            *so_far += length;
+            return;
         }
         self.events.push(Event::Flush { offset, length });
     }

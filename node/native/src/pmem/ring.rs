@@ -18,7 +18,7 @@ use pyo3::types::PyBytes;
 
 use super::index::{self, Item, LogIndex};
 use super::memory::{Flush, Memory};
-use super::record::{self, Codec, LogCorrupt, ALIGN_BYTES};
+use super::record::{self, ALIGN_BYTES, Codec, LogCorrupt};
 use super::recorder::{Recorder, Recording};
 
 create_exception!(
@@ -223,7 +223,10 @@ impl Ring {
         flush: Option<&str>,
     ) -> PyResult<Self> {
         let align = ALIGN_BYTES as u64;
-        if size_bytes <= DATA_OFFSET_BYTES || size_bytes % align != 0 || start_lsn % align != 0 {
+        if size_bytes <= DATA_OFFSET_BYTES
+            || !size_bytes.is_multiple_of(align)
+            || !start_lsn.is_multiple_of(align)
+        {
             return Err(PyValueError::new_err(
                 "the log buffer's size and LSN must be multiples of 64 bytes, and the size must exceed the headers",
             ));

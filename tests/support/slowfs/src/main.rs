@@ -34,7 +34,7 @@ use fuser::{
     OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
     ReplyOpen, ReplyStatfs, ReplyWrite, Request, SessionACL, TimeOrNow, WriteFlags,
 };
-use nodes::{attributes, Handles, Listing, Nodes};
+use nodes::{Handles, Listing, Nodes, attributes};
 use rustix::fs::{self, AtFlags, Mode, OFlags, Timespec, Timestamps};
 
 /// So long the kernel may believe what it was told: nobody else changes the folder below.

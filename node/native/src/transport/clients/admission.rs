@@ -8,11 +8,11 @@
 //!
 //! `max_queued_bytes_per_connection` is the limit, and applies to each of the two separately.
 
-use super::calls::{Kind, KEPT_BUFFER_BYTES};
+use super::calls::{KEPT_BUFFER_BYTES, Kind};
 use super::context::CallHandler;
-use super::progress::{Progress, CALL_BYTES};
+use super::progress::{CALL_BYTES, Progress};
 use crate::transport::protocol::grpc;
-use crate::transport::protocol::h2::{SessionOps, FIRST_WINDOW_BYTES};
+use crate::transport::protocol::h2::{FIRST_WINDOW_BYTES, SessionOps};
 use std::collections::VecDeque;
 
 /// The admitted and the waiting requests of one connection.

@@ -11,9 +11,9 @@ use crate::transport::queues::config::CLIENT;
 use crate::transport::queues::counters::add;
 use crate::transport::queues::inbox::{CallReport, Event, SlowCall};
 use crate::transport::queues::message::Message;
-use rustix::time::{clock_gettime, ClockId};
-use std::sync::atomic::Ordering;
+use rustix::time::{ClockId, clock_gettime};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Number of bytes kept from the start of a request. The keys of a request come before its values.

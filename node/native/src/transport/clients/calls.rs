@@ -8,7 +8,7 @@ use super::gateway::JsonAnswer;
 use super::progress::Progress;
 use crate::transport::protocol::h2::request::RequestCheck;
 use crate::transport::protocol::http::{HttpRequest, Metadata};
-use crate::transport::queues::call_id::{slot_of, ID_LIMIT, MAX_SLOTS, SLOT_BITS};
+use crate::transport::queues::call_id::{ID_LIMIT, MAX_SLOTS, SLOT_BITS, slot_of};
 use crate::transport::queues::stream_backlog::StreamBacklog;
 use std::sync::Arc;
 use std::time::Instant;

@@ -10,7 +10,7 @@ use super::requests::GOAWAY_NOTICE;
 use crate::transport::net::socket::{ReadOutcome, Socket};
 use crate::transport::net::timers::Timer;
 use crate::transport::protocol::grpc::status;
-use crate::transport::protocol::h2::{code, Body, Session, Template};
+use crate::transport::protocol::h2::{Body, Session, Template, code};
 use crate::transport::protocol::http::{HttpReply, HttpRequest};
 use crate::transport::protocol::http1::{self, Limits, Parsed, RequestParser};
 use crate::transport::protocol::responder::{self, Responder};
@@ -153,12 +153,14 @@ impl Client {
     /// Handles an expired timer of this connection: sends the final GOAWAY of a drain, or closes the connection after
     /// its deadline.
     pub fn timer(&mut self, context: &mut LoopContext) -> Disposition {
-        if self.state.draining && !self.state.drained && !self.lingering {
-            if let Protocol::Http2(session) = &mut self.protocol {
-                self.state.drained = true;
-                session.ops().goaway(code::NO_ERROR, b"");
-                return self.flush(context);
-            }
+        if self.state.draining
+            && !self.state.drained
+            && !self.lingering
+            && let Protocol::Http2(session) = &mut self.protocol
+        {
+            self.state.drained = true;
+            session.ops().goaway(code::NO_ERROR, b"");
+            return self.flush(context);
         }
         match self.deadline {
             Some(at) if at <= context.now => Disposition::Close,

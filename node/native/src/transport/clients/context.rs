@@ -10,8 +10,8 @@ use crate::transport::queues::inbox::Inbox;
 use crate::transport::queues::listener_scope::Scope;
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicI64;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 use std::time::Instant;
 
 /// The reactor state that all connections share.

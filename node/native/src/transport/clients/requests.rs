@@ -10,16 +10,16 @@
 //!   `stream_backlog` counts the bytes queued on streams, and `Exchange::answers_queued` counts all other unsent
 //!   responses. Python uses both counts for backpressure.
 
-use super::calls::{Call, Kind, Method, ResponseEnd, KEPT_BUFFER_BYTES};
+use super::calls::{Call, KEPT_BUFFER_BYTES, Kind, Method, ResponseEnd};
 use super::context::CallHandler;
 use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::timers::Timer;
 use crate::transport::protocol::body_buffer::BodyBuffer;
-use crate::transport::protocol::grpc::{self, status, FirstMessage};
+use crate::transport::protocol::grpc::{self, FirstMessage, status};
 use crate::transport::protocol::gzip;
 use crate::transport::protocol::h2::request::{Malformed, RequestCheck};
-use crate::transport::protocol::h2::{code, Body, Handler, Header, SessionOps, Sink};
+use crate::transport::protocol::h2::{Body, Handler, Header, SessionOps, Sink, code};
 use crate::transport::protocol::http::{HttpReply, HttpRequest, Metadata};
 use crate::transport::protocol::http1;
 use crate::transport::protocol::responder::Responder;
@@ -29,8 +29,8 @@ use crate::transport::queues::inbox::{Event, Inbox};
 use crate::transport::queues::stream_backlog::StreamBacklog;
 use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Number of too-frequent pings tolerated before a client receives GOAWAY, as in the gRPC libraries.

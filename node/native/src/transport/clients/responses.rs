@@ -9,7 +9,7 @@ use super::context::CallHandler;
 use super::gateway::CONTENT_TYPE_JSON;
 use crate::transport::net::failures::Side;
 use crate::transport::protocol::grpc::{self, status};
-use crate::transport::protocol::h2::{code, Header};
+use crate::transport::protocol::h2::{Header, code};
 use crate::transport::protocol::http::HttpReply;
 use crate::transport::protocol::responder::Responder;
 use crate::transport::queues::counters::add;

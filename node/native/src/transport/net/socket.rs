@@ -5,7 +5,7 @@
 
 use super::failures::Reporter;
 use super::stream::Stream;
-use super::tls::session::{Session, Stop, HANDSHAKE_RECORD};
+use super::tls::session::{HANDSHAKE_RECORD, Session, Stop};
 use mio::net::TcpStream;
 use openssl::x509::X509;
 use std::io::{self, ErrorKind};

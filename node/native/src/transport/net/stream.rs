@@ -2,7 +2,7 @@
 
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use rustix::net::{recv, RecvFlags};
+use rustix::net::{RecvFlags, recv};
 use socket2::SockRef;
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -19,7 +19,7 @@ use crate::locks::lock;
 use files::{Files, Identity, Validity};
 use openssl::error::ErrorStack;
 use openssl::ex_data::Index;
-use openssl::ssl::{select_next_proto, AlpnError, Ssl, SslContext, SslVerifyMode};
+use openssl::ssl::{AlpnError, Ssl, SslContext, SslVerifyMode, select_next_proto};
 use protocol::Protocol;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;

@@ -16,7 +16,7 @@ use crate::locks::lock;
 use crate::transport::net::socket::{ReadOutcome, Socket};
 use crate::transport::net::timers::{Timer, TimerWheel};
 use crate::transport::net::tls::source::{self, Verdict};
-use crate::transport::protocol::peer_frame::{read_frame, write_frame, Frame, HEAD_BYTES, PREFACE};
+use crate::transport::protocol::peer_frame::{Frame, HEAD_BYTES, PREFACE, read_frame, write_frame};
 use crate::transport::queues::counters::add;
 use crate::transport::queues::exchange::Exchange;
 use crate::transport::queues::inbox::{Event, Inbox};

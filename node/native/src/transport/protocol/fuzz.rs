@@ -81,7 +81,7 @@ pub fn json(data: &[u8]) {
     let kind = samples::kind("sample.All");
     let shapes = Shapes::new(&samples::pool()).unwrap();
     let print = |message: &[u8]| {
-        let (mut printer, mut text) = (Printer::new(data.len() % 2 == 0), String::new());
+        let (mut printer, mut text) = (Printer::new(data.len().is_multiple_of(2)), String::new());
         printer.begin(shapes.place("sample.All")?, message.len(), &mut text);
         let all = printer.print(&shapes, message, &mut text, usize::MAX);
         let doubles = text.matches(r#""half":"#).count();

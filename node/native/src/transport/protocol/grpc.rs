@@ -84,8 +84,8 @@ pub fn timeout(value: &[u8]) -> Option<Duration> {
         .iter()
         .fold(0u64, |n, d| n * 10 + u64::from(d - b'0'));
     Some(match unit {
-        b'H' => Duration::from_secs(n * 3600),
-        b'M' => Duration::from_secs(n * 60),
+        b'H' => Duration::from_hours(n),
+        b'M' => Duration::from_mins(n),
         b'S' => Duration::from_secs(n),
         b'm' => Duration::from_millis(n),
         b'u' => Duration::from_micros(n),

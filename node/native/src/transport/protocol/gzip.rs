@@ -43,8 +43,8 @@ pub fn plain(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use flate2::write::GzEncoder;
     use flate2::Compression;
+    use flate2::write::GzEncoder;
     use std::io::Write;
 
     fn gzip(message: &[u8]) -> Vec<u8> {

@@ -22,7 +22,7 @@ mod round;
 use super::body_buffer::BodyBuffer;
 use libnghttp2_sys as ng;
 use round::Round;
-use std::ffi::{c_int, CStr};
+use std::ffi::{CStr, c_int};
 use std::fmt;
 use std::os::raw::c_void;
 use std::ptr;
@@ -501,32 +501,37 @@ fn raw_headers(headers: &[Header<'_>]) -> ([ng::nghttp2_nv; MAX_SUBMITTED_HEADER
 /// # Safety
 /// `user` must be null or the pointer that `receive` or `pull` set. This holds inside a callback.
 unsafe fn handler<'a>(user: *mut c_void) -> Option<&'a mut dyn Handler> {
-    user.cast::<Context>().as_mut().map(|c| &mut *c.handler)
+    // SAFETY: the caller guarantees that `user` is null or points to a live `Context`.
+    unsafe { user.cast::<Context>().as_mut() }.map(|c| &mut *c.handler)
 }
 
 // The nghttp2 callbacks. nghttp2 calls each from within mem_recv2 or mem_send2. It passes the same session, a frame
-// that is valid for the duration of the callback, and the user data that `receive` or `pull` set. This makes the
-// dereferences below sound.
+// that is valid for the duration of the callback, and the user data that `receive` or `pull` set. The SAFETY
+// comments below call this the callback contract.
 
 unsafe extern "C" fn on_begin_headers(
     raw: *mut ng::nghttp2_session,
     frame: *const ng::nghttp2_frame,
     user: *mut c_void,
 ) -> c_int {
-    let head = (*frame).hd;
-    if head.type_ != FRAME_HEADERS || (*frame).headers.cat != ng::NGHTTP2_HCAT_REQUEST {
+    // SAFETY: the callback contract holds, and every frame starts with `hd`.
+    let (head, handler) = unsafe { ((*frame).hd, handler(user)) };
+    // SAFETY: the frame's type selects the field of the union.
+    if head.type_ != FRAME_HEADERS || unsafe { (*frame).headers.cat } != ng::NGHTTP2_HCAT_REQUEST {
         return 0;
     }
-    let Some(handler) = handler(user) else {
+    let Some(handler) = handler else {
         return ng::NGHTTP2_ERR_CALLBACK_FAILURE;
     };
     match handler.begin_stream(&mut SessionOps { raw }, head.stream_id) {
         Some(key) => {
-            ng::nghttp2_session_set_stream_user_data(raw, head.stream_id, tag(key));
+            // SAFETY: the session is live, and nghttp2 never dereferences the tag.
+            unsafe { ng::nghttp2_session_set_stream_user_data(raw, head.stream_id, tag(key)) };
             0
         }
         None => {
-            ng::nghttp2_submit_rst_stream(raw, 0, head.stream_id, code::REFUSED_STREAM);
+            // SAFETY: the session is live.
+            unsafe { ng::nghttp2_submit_rst_stream(raw, 0, head.stream_id, code::REFUSED_STREAM) };
             ng::NGHTTP2_ERR_TEMPORAL_CALLBACK_FAILURE
         }
     }
@@ -542,10 +547,12 @@ unsafe extern "C" fn on_header(
     _flags: u8,
     user: *mut c_void,
 ) -> c_int {
-    let head = (*frame).hd;
-    if let (Some(handler), Some(key)) = (handler(user), SessionOps { raw }.key(head.stream_id)) {
-        let name = std::slice::from_raw_parts(name, name_len);
-        let value = std::slice::from_raw_parts(value, value_len);
+    // SAFETY: the callback contract holds, and every frame starts with `hd`.
+    let (head, handler) = unsafe { ((*frame).hd, handler(user)) };
+    if let (Some(handler), Some(key)) = (handler, SessionOps { raw }.key(head.stream_id)) {
+        // SAFETY: both buffers have the given lengths until the callback returns.
+        let name = unsafe { std::slice::from_raw_parts(name, name_len) };
+        let value = unsafe { std::slice::from_raw_parts(value, value_len) };
         handler.header(key, name, value);
     }
     0
@@ -556,10 +563,10 @@ unsafe extern "C" fn on_frame_recv(
     frame: *const ng::nghttp2_frame,
     user: *mut c_void,
 ) -> c_int {
-    let Some(handler) = handler(user) else {
+    // SAFETY: the callback contract holds, and every frame starts with `hd`.
+    let (head, Some(handler)) = (unsafe { ((*frame).hd, handler(user)) }) else {
         return ng::NGHTTP2_ERR_CALLBACK_FAILURE;
     };
-    let head = (*frame).hd;
     let end_stream = head.flags & FLAG_END_STREAM != 0;
     let mut ops = SessionOps { raw };
     match head.type_ {
@@ -592,9 +599,12 @@ unsafe extern "C" fn on_data_chunk(
     user: *mut c_void,
 ) -> c_int {
     let mut ops = SessionOps { raw };
-    ng::nghttp2_session_consume_connection(raw, len);
-    if let (Some(handler), Some(key)) = (handler(user), ops.key(stream_id)) {
-        handler.data(&mut ops, key, std::slice::from_raw_parts(data, len));
+    // SAFETY: the callback contract holds.
+    unsafe { ng::nghttp2_session_consume_connection(raw, len) };
+    if let (Some(handler), Some(key)) = (unsafe { handler(user) }, ops.key(stream_id)) {
+        // SAFETY: `data` has `len` bytes until the callback returns.
+        let chunk = unsafe { std::slice::from_raw_parts(data, len) };
+        handler.data(&mut ops, key, chunk);
     }
     0
 }
@@ -605,7 +615,9 @@ unsafe extern "C" fn on_stream_close(
     error_code: u32,
     user: *mut c_void,
 ) -> c_int {
-    if let (Some(handler), Some(key)) = (handler(user), SessionOps { raw }.key(stream_id)) {
+    // SAFETY: the callback contract holds.
+    let handler = unsafe { handler(user) };
+    if let (Some(handler), Some(key)) = (handler, SessionOps { raw }.key(stream_id)) {
         handler.closed(key, error_code);
     }
     0
@@ -618,22 +630,31 @@ unsafe extern "C" fn on_frame_send(
     frame: *const ng::nghttp2_frame,
     user: *mut c_void,
 ) -> c_int {
-    let head = (*frame).hd;
-    if (head.type_ == FRAME_HEADERS || head.type_ == FRAME_DATA)
-        && head.flags & FLAG_END_STREAM != 0
-        && ng::nghttp2_session_get_stream_remote_close(raw, head.stream_id) == 0
+    // SAFETY: the callback contract holds, and every frame starts with `hd`.
+    let (head, handler) = unsafe { ((*frame).hd, handler(user)) };
+    let ends_response =
+        matches!(head.type_, FRAME_HEADERS | FRAME_DATA) && head.flags & FLAG_END_STREAM != 0;
+    // SAFETY: the session is live.
+    if ends_response
+        && unsafe { ng::nghttp2_session_get_stream_remote_close(raw, head.stream_id) } == 0
     {
-        ng::nghttp2_submit_rst_stream(raw, 0, head.stream_id, code::NO_ERROR);
+        unsafe { ng::nghttp2_submit_rst_stream(raw, 0, head.stream_id, code::NO_ERROR) };
     }
-    if head.type_ == FRAME_GOAWAY && (*frame).goaway.error_code != code::NO_ERROR {
-        let goaway = (*frame).goaway;
-        let name = CStr::from_ptr(ng::nghttp2_http2_strerror(goaway.error_code));
+    // SAFETY: the frame's type selects the field of the union.
+    if head.type_ == FRAME_GOAWAY
+        && let goaway = unsafe { (*frame).goaway }
+        && goaway.error_code != code::NO_ERROR
+    {
+        // SAFETY: nghttp2 returns a static string for every code.
+        let name = unsafe { CStr::from_ptr(ng::nghttp2_http2_strerror(goaway.error_code)) };
         let mut reason = name.to_string_lossy().into_owned();
         if goaway.opaque_data_len > 0 {
-            let detail = std::slice::from_raw_parts(goaway.opaque_data, goaway.opaque_data_len);
+            // SAFETY: the frame owns this many bytes of debug data.
+            let detail =
+                unsafe { std::slice::from_raw_parts(goaway.opaque_data, goaway.opaque_data_len) };
             reason = format!("{reason}: {}", String::from_utf8_lossy(detail));
         }
-        if let Some(handler) = handler(user) {
+        if let Some(handler) = handler {
             handler.terminated(&reason);
         }
     }
@@ -649,8 +670,11 @@ unsafe extern "C" fn on_body(
     source: *mut ng::nghttp2_data_source,
     user: *mut c_void,
 ) -> ng::nghttp2_ssize {
-    let context = user.cast::<Context>().as_mut();
-    let (Some(Context { handler, round }), Some(key)) = (context, untag((*source).ptr)) else {
+    // SAFETY: the callback contract holds. Every data source is submitted with a tag in `ptr`.
+    let (context, tagged) = unsafe { (user.cast::<Context>().as_mut(), (*source).ptr) };
+    // SAFETY: nghttp2 lends the flags until the callback returns.
+    let data_flags = unsafe { &mut *data_flags };
+    let (Some(Context { handler, round }), Some(key)) = (context, untag(tagged)) else {
         return ng::NGHTTP2_ERR_CALLBACK_FAILURE as ng::nghttp2_ssize;
     };
     if !round.admit(stream_id) {
@@ -666,7 +690,9 @@ unsafe extern "C" fn on_body(
         // An emptied stream parks when it is next selected, so it delays no other stream and begins no round.
         Body::Emptied if !round.is_in_progress() => {}
         Body::More | Body::Emptied => {
-            round.mark_served(stream_id, ng::nghttp2_session_get_last_proc_stream_id(raw))
+            // SAFETY: the session is live.
+            let newest = unsafe { ng::nghttp2_session_get_last_proc_stream_id(raw) };
+            round.mark_served(stream_id, newest)
         }
         Body::Later => return ng::NGHTTP2_ERR_DEFERRED as ng::nghttp2_ssize,
         Body::End => *data_flags |= ng::NGHTTP2_DATA_FLAG_EOF,

@@ -121,7 +121,7 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
     let head_bytes = match head.parse(buf) {
         Ok(httparse::Status::Complete(n)) if n <= max_header_bytes => n,
         Ok(httparse::Status::Partial) if buf.len() <= max_header_bytes => {
-            return Err(Parsed::Incomplete)
+            return Err(Parsed::Incomplete);
         }
         Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Parsed::Bad(431)),
         Err(_) => return Err(Parsed::Bad(400)),

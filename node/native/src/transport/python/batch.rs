@@ -6,9 +6,9 @@
 use crate::transport::protocol::http::Metadata;
 use crate::transport::queues::inbox::{CallReport, Event, Inbox, SlowCall, UnaryGroup};
 use crate::transport::queues::message::{Arena, Message};
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyList, PyTuple};
-use pyo3::IntoPyObjectExt;
 
 macro_rules! kinds {
     ($($name:ident = $value:literal),* $(,)?) => {

@@ -3,7 +3,7 @@
 //! Each method converts Python objects to plain bytes before it takes a lock, so Python code never runs under a lock.
 //! Blocking operations (waiting, name resolution, joining a thread) run without the GIL.
 
-use super::batch::{kind, Batch};
+use super::batch::{Batch, kind};
 use crate::locks::lock;
 use crate::transport::clients::call_tracing::RequestedReports;
 use crate::transport::clients::calls::{Calls, Method};
@@ -30,7 +30,7 @@ use crate::transport::queues::outbox::{Command, ListenKind, Outbox, PeerTarget};
 use crate::transport::queues::stream_backlog::StreamBacklog;
 use crate::transport::reactor::descriptors;
 use crate::transport::reactor::driver::{Driver, ModePolicy};
-use crate::transport::reactor::event_loop::{Reactor, FIRST_INBOUND, WAKER};
+use crate::transport::reactor::event_loop::{FIRST_INBOUND, Reactor, WAKER};
 use prost_reflect::DescriptorPool;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
@@ -409,11 +409,11 @@ impl Engine {
         for (id, message) in ids.iter().zip(messages.iter()) {
             replies.push((id.extract::<u64>()?, message.cast_into::<PyBytes>()?));
         }
-        if let [(call, bytes)] = &replies[..] {
-            if bytes.as_bytes().len() >= DETACHED_REPLY_BYTES {
-                self.reply_joined(call_ids.py(), *call, vec![bytes.clone()]);
-                return Ok(());
-            }
+        if let [(call, bytes)] = &replies[..]
+            && bytes.as_bytes().len() >= DETACHED_REPLY_BYTES
+        {
+            self.reply_joined(call_ids.py(), *call, vec![bytes.clone()]);
+            return Ok(());
         }
         self.exchange.submit(|outbox| {
             for (call, bytes) in &replies {

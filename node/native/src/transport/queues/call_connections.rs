@@ -4,7 +4,7 @@
 //! and any thread may read it. The table is indexed by slot, so a call that has ended may be attributed to the
 //! connection that reuses its slot. That is harmless, because the result is used only for scheduling.
 
-use super::call_id::{slot_of, MAX_SLOTS};
+use super::call_id::{MAX_SLOTS, slot_of};
 use crate::locks::lock;
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};

@@ -1,8 +1,8 @@
 //! Counts the ended calls of each method by status and by duration.
 
 use super::counters::add;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Method IDs must be below this limit.

@@ -11,7 +11,7 @@
 use super::call_connections::CallConnections;
 use super::call_stats::CallStats;
 use super::config::Config;
-use super::counters::{add, Counters};
+use super::counters::{Counters, add};
 use super::inbox::Inbox;
 use super::link_status::LinkStatus;
 use super::outbox::Outbox;
@@ -20,7 +20,7 @@ use crate::locks::lock;
 use crate::transport::net::failures::FailureLog;
 use crate::transport::net::tls::source::Trial;
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::{Duration, Instant};
 

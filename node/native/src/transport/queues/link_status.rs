@@ -1,7 +1,7 @@
 //! The state and the traffic of a peer link, which both Python's threads and the event loop access.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::Mutex;
+use std::sync::atomic::AtomicU64;
 
 /// A link's state as Python sees it, including its queued bytes with their framing. The epoch counts connections, so
 /// that frames for an earlier connection are not sent on the next one.

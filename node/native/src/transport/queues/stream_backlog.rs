@@ -7,8 +7,8 @@
 //! one that reads.
 
 use super::config::Config;
-use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 
 /// Minimum share of a stream. A stream with fewer queued bytes never waits, whatever the others have queued.
 const MIN_SHARE_BYTES: i64 = 16 << 10;

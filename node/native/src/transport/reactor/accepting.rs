@@ -1,7 +1,7 @@
 //! Accepts the connections of clients and peers.
 
 use super::descriptors;
-use super::event_loop::{peer_context, Connection, Reactor, Slot};
+use super::event_loop::{Connection, Reactor, Slot, peer_context};
 use crate::transport::clients::connection::Client;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::socket::{self, Socket};

@@ -10,7 +10,7 @@
 use crate::transport::queues::config::Config;
 use crate::transport::queues::listener_scope::Scope;
 use crate::transport::queues::outbox::ListenKind;
-use rustix::process::{getrlimit, Resource};
+use rustix::process::{Resource, getrlimit};
 
 /// Returns whether a connection that received the descriptor `number` may stay open.
 pub fn fits(config: &Config, kind: &ListenKind, number: i32) -> bool {

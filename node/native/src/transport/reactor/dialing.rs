@@ -15,7 +15,7 @@
 //!
 //! Only the first failed attempt in a row raises an event. Python polls for the latest error.
 
-use super::event_loop::{peer_context, Connection, Reactor, Slot, FIRST_INBOUND};
+use super::event_loop::{Connection, FIRST_INBOUND, Reactor, Slot, peer_context};
 use crate::locks::lock;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::socket::{self, Socket};
@@ -233,7 +233,7 @@ impl Reactor {
                     id,
                     LinkEnd::Unanswered,
                     format!("dial tcp {address}: {error}"),
-                )
+                );
             }
         };
         socket::tune(&tcp, Some(USER_TIMEOUT));
@@ -248,7 +248,7 @@ impl Reactor {
                         id,
                         LinkEnd::Failed,
                         format!("handshake with {address}: tls: {error}"),
-                    )
+                    );
                 }
             },
         };

@@ -18,7 +18,7 @@ use crate::locks::lock;
 use crate::transport::queues::exchange::{Deferral, Exchange, Health};
 use crate::transport::queues::inbox::Inbox;
 use std::io;
-use std::panic::{catch_unwind, AssertUnwindSafe};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 

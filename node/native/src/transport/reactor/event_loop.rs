@@ -138,10 +138,10 @@ impl Reactor {
             .events
             .take()
             .unwrap_or_else(|| Events::with_capacity(1024));
-        if let Err(e) = self.poll.poll(&mut events, timeout) {
-            if e.kind() != ErrorKind::Interrupted {
-                return Err(e);
-            }
+        if let Err(e) = self.poll.poll(&mut events, timeout)
+            && e.kind() != ErrorKind::Interrupted
+        {
+            return Err(e);
         }
         self.context.exchange.awake();
         self.context.now = Instant::now();
@@ -268,12 +268,11 @@ impl Reactor {
     }
 
     fn apply_disposition(&mut self, token: usize, disposition: Disposition) {
-        if let Some(slot) = self.connections.get_mut(token) {
-            if let Connection::Client(client) = &mut slot.connection {
-                if std::mem::take(&mut client.flush_due) {
-                    Self::mark_dirty(&mut self.dirty, token, slot);
-                }
-            }
+        if let Some(slot) = self.connections.get_mut(token)
+            && let Connection::Client(client) = &mut slot.connection
+            && std::mem::take(&mut client.flush_due)
+        {
+            Self::mark_dirty(&mut self.dirty, token, slot);
         }
         match disposition {
             Disposition::Keep => {}
@@ -505,11 +504,11 @@ impl Reactor {
     fn drain_clients(&mut self, is_selected: fn(&Client) -> bool) {
         let tokens: Vec<_> = self.connections.iter().map(|(token, _)| token).collect();
         for token in tokens {
-            if let Connection::Client(client) = &mut self.connections[token].connection {
-                if is_selected(client) {
-                    let disposition = client.drain(&mut self.context);
-                    self.apply_disposition(token, disposition);
-                }
+            if let Connection::Client(client) = &mut self.connections[token].connection
+                && is_selected(client)
+            {
+                let disposition = client.drain(&mut self.context);
+                self.apply_disposition(token, disposition);
             }
         }
     }

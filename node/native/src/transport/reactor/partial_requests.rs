@@ -11,8 +11,7 @@ use crate::transport::protocol::grpc::status;
 use crate::transport::queues::counters::add;
 use std::sync::atomic::Ordering;
 
-const CANCELLED_TEXT: &str =
-    "raftkv: too many partially sent requests on this member; the request was not executed and can be retried";
+const CANCELLED_TEXT: &str = "raftkv: too many partially sent requests on this member; the request was not executed and can be retried";
 
 impl Reactor {
     /// Updates the total with the bytes that a connection holds now.

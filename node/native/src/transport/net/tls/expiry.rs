@@ -1,6 +1,6 @@
 //! Finds when the CAs that a member's own certificate needs expire. A CA may sign certificates that outlive it.
 
-use super::files::{validity, Identity};
+use super::files::{Identity, validity};
 use super::paths::names_issuer;
 use openssl::x509::X509;
 

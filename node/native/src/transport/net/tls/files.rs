@@ -4,7 +4,7 @@ use openssl::asn1::{Asn1Time, Asn1TimeRef};
 use openssl::nid::Nid;
 use openssl::pkey::{Id, PKey, Private};
 use openssl::sha::Sha256;
-use openssl::x509::{X509Crl, X509Ref, X509};
+use openssl::x509::{X509, X509Crl, X509Ref};
 
 const MIN_RSA_BITS: u32 = 2048;
 const CURVES: [Nid; 3] = [Nid::X9_62_PRIME256V1, Nid::SECP384R1, Nid::SECP521R1];

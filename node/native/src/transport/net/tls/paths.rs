@@ -5,7 +5,7 @@
 
 use openssl::error::ErrorStack;
 use openssl::stack::Stack;
-use openssl::x509::{X509Ref, X509};
+use openssl::x509::{X509, X509Ref};
 use std::cmp::Ordering;
 
 /// These limits bound the work that an unauthenticated client can cause.

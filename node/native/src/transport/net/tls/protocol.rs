@@ -3,7 +3,7 @@
 use super::files::Identity;
 use openssl::error::ErrorStack;
 use openssl::ssl::{
-    cipher_name, SslContextBuilder, SslMethod, SslMode, SslOptions, SslSessionCacheMode, SslVersion,
+    SslContextBuilder, SslMethod, SslMode, SslOptions, SslSessionCacheMode, SslVersion, cipher_name,
 };
 
 const TLS12_SUITES: &str = "ECDHE+AESGCM:ECDHE+CHACHA20";

@@ -5,7 +5,7 @@ use super::trust::{self, Refusal};
 use openssl::error::ErrorStack;
 use openssl::ssl::{Error, ErrorCode, Ssl, SslRef, SslStream, SslVerifyMode};
 use openssl::stack::StackRef;
-use openssl::x509::{X509StoreContextRef, X509VerifyResult, X509};
+use openssl::x509::{X509, X509StoreContextRef, X509VerifyResult};
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::{Arc, OnceLock};
 

@@ -19,14 +19,14 @@ use openssl::stack::StackRef;
 use openssl::x509::store::X509StoreBuilder;
 use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags, X509VerifyParam};
 use openssl::x509::{
-    CrlStatus, X509Crl, X509PurposeId, X509Ref, X509StoreContext, X509VerifyResult, X509,
+    CrlStatus, X509, X509Crl, X509PurposeId, X509Ref, X509StoreContext, X509VerifyResult,
 };
 use std::net::IpAddr;
 use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode;
 use x509_cert::der::oid::db::rfc5280::{
     ANY_EXTENDED_KEY_USAGE, ID_KP_CLIENT_AUTH, ID_KP_SERVER_AUTH,
 };
-use x509_cert::der::Decode;
 use x509_cert::ext::pkix::ExtendedKeyUsage;
 
 /// OpenSSL's level for 112 bits of security: RSA keys of at least 2048 bits, and no SHA-1 or MD5 signatures.
@@ -194,11 +194,11 @@ impl Trust {
         let mut failure = None;
         for anchor in self.authorities.iter().filter(|a| may_anchor(a, chain)) {
             let mut outcome = verify_against(Some(anchor), chain, purpose, host)?;
-            if matches!(outcome, Err(result) if result.as_raw() == code::HOSTNAME_MISMATCH) {
-                if let Some(wildcard) = host.and_then(Host::wildcard) {
-                    outcome = verify_against(Some(anchor), chain, purpose, Some(&wildcard))
-                        .unwrap_or(outcome);
-                }
+            if matches!(outcome, Err(result) if result.as_raw() == code::HOSTNAME_MISMATCH)
+                && let Some(wildcard) = host.and_then(Host::wildcard)
+            {
+                outcome = verify_against(Some(anchor), chain, purpose, Some(&wildcard))
+                    .unwrap_or(outcome);
             }
             match outcome {
                 Ok(path) => return Ok(path),

@@ -259,9 +259,11 @@ fn broken_frames_end_the_session_with_goaway() {
         assert!(f.session.finished());
     }
     let mut session = Session::server(&Template::new(100, 1000));
-    assert!(session
-        .receive(b"GET / HTTP/1.1\r\n\r\n", &mut Recorder::default())
-        .is_err());
+    assert!(
+        session
+            .receive(b"GET / HTTP/1.1\r\n\r\n", &mut Recorder::default())
+            .is_err()
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@
 //! The items of a repeated field must be adjacent, which is how every protobuf library writes them. Fields without a
 //! value are omitted. Field names are those in the `.proto` file.
 
-use base64::prelude::{Engine, BASE64_STANDARD};
+use base64::prelude::{BASE64_STANDARD, Engine};
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
 use std::borrow::Cow;
 use std::collections::HashMap;

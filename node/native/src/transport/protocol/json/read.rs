@@ -39,10 +39,10 @@ pub fn message(kind: &MessageDescriptor, text: &str) -> Result<Vec<u8>, String> 
     };
     if text.contains("\\n") || text.contains("\\r") {
         let value = serde_json::from_str::<Value>(text);
-        if let Some(mut value) = value.ok().filter(Value::is_object) {
-            if unfold(kind, &mut value) {
-                return encode(kind, &value).map_err(|error| explain(kind, text, &error));
-            }
+        if let Some(mut value) = value.ok().filter(Value::is_object)
+            && unfold(kind, &mut value)
+        {
+            return encode(kind, &value).map_err(|error| explain(kind, text, &error));
         }
     }
     Err(explain(kind, text, &error))
@@ -120,13 +120,12 @@ fn find_invalid_field<'a>(
             Value::Array(items) if field.is_list() => items.as_slice(),
             one => slice::from_ref(one),
         };
-        if let Kind::Message(inner) = field.kind() {
-            if let Some(found) = items
+        if let Kind::Message(inner) = field.kind()
+            && let Some(found) = items
                 .iter()
                 .find_map(|item| find_invalid_field(&inner, item))
-            {
-                return Some(found);
-            }
+        {
+            return Some(found);
         }
         let alone = Value::Object(Map::from_iter([(name.clone(), value.clone())]));
         if encode(kind, &alone).is_err() {
