@@ -247,7 +247,7 @@ def is_api_error(error: BaseException | None) -> bool:
 
 def drop_watch_tracebacks(record: logging.LogRecord) -> bool:
     """A log filter that drops kopf's tracebacks for failed watches, because ``watches`` logs the cause in one line."""
-    return record.exc_info is None or not is_api_error(record.exc_info[1])
+    return not record.exc_info or not is_api_error(record.exc_info[1])
 
 
 def configure(settings: kopf.OperatorSettings) -> None:

@@ -70,8 +70,9 @@ class Target:
         return self._send(admin_pb2.FollowStep(), seconds)
 
     def _send(self, step: admin_pb2.FollowStep, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
-        self.state = self.remote.call(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
-        return self.state
+        state: admin_pb2.FollowState = self.remote.call(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
+        self.state = state
+        return state
 
     def _send_when_space(self, step: admin_pb2.FollowStep) -> admin_pb2.FollowState:
         """Retries a step during a NOSPACE alarm, which the cluster clears automatically.

@@ -87,11 +87,11 @@ impl Faults {
     pub fn follow(&self, control: &Path) {
         let mut known = String::new();
         loop {
-            if let Ok(text) = std::fs::read_to_string(control) {
-                if text != known {
-                    self.take(&known, &text);
-                    known = text;
-                }
+            if let Ok(text) = std::fs::read_to_string(control)
+                && text != known
+            {
+                self.take(&known, &text);
+                known = text;
             }
             std::thread::sleep(LOOK);
         }

@@ -26,13 +26,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use faults::Faults;
 use fuser::{
-    Config, Errno, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner, MountOption,
-    OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory, ReplyEmpty, ReplyEntry,
-    ReplyOpen, ReplyStatfs, ReplyWrite, Request, SessionACL, TimeOrNow, WriteFlags,
+    Config, Errno, FallocateFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
+    MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SessionACL,
+    SetAttr, TimeOrNow, WriteFlags,
 };
 use nodes::{Handles, Listing, Nodes, attributes};
 use rustix::fs::{self, AtFlags, Mode, OFlags, Timespec, Timestamps};
@@ -50,6 +51,10 @@ struct SlowFs {
 
 fn errno(error: impl Into<io::Error>) -> Errno {
     error.into().into()
+}
+
+fn permissions(mode: fuser::Mode) -> Mode {
+    Mode::from_raw_mode(mode.bits().into())
 }
 
 fn moment(time: TimeOrNow) -> Timespec {
@@ -95,34 +100,29 @@ impl SlowFs {
         }
     }
 
-    fn set(
-        &self,
-        ino: INodeNo,
-        mode: Option<u32>,
-        owner: (Option<u32>, Option<u32>),
-        size: Option<u64>,
-        times: (Option<TimeOrNow>, Option<TimeOrNow>),
-        fh: Option<FileHandle>,
-    ) -> io::Result<fuser::FileAttr> {
+    fn set(&self, ino: INodeNo, changes: SetAttr, fh: Option<FileHandle>) -> io::Result<fuser::FileAttr> {
         let node = self.nodes.get(ino)?;
         let path = nodes::path_of(&node);
-        if let Some(mode) = mode {
-            fs::chmod(&path, Mode::from_raw_mode(mode))?;
+        if let Some(mode) = changes.mode {
+            fs::chmod(&path, permissions(mode))?;
         }
-        if owner.0.is_some() || owner.1.is_some() {
-            let (user, group) = (owner.0.map(fs::Uid::from_raw), owner.1.map(fs::Gid::from_raw));
+        if changes.uid.is_some() || changes.gid.is_some() {
+            let (user, group) = (
+                changes.uid.map(fs::Uid::from_raw),
+                changes.gid.map(fs::Gid::from_raw),
+            );
             fs::chownat(&*node, "", user, group, AtFlags::EMPTY_PATH)?;
         }
-        if let Some(size) = size {
+        if let Some(size) = changes.size {
             match fh.and_then(|fh| self.files.get(fh.0)) {
                 Some(file) => file.set_len(size)?,
                 None => File::options().write(true).open(&path)?.set_len(size)?,
             }
         }
-        if times.0.is_some() || times.1.is_some() {
+        if changes.atime.is_some() || changes.mtime.is_some() {
             let stamps = Timestamps {
-                last_access: times.0.map_or(OMIT, moment),
-                last_modification: times.1.map_or(OMIT, moment),
+                last_access: changes.atime.map_or(OMIT, moment),
+                last_modification: changes.mtime.map_or(OMIT, moment),
             };
             fs::utimensat(fs::CWD, &path, &stamps, AtFlags::empty())?;
         }
@@ -142,14 +142,14 @@ impl SlowFs {
         &self,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
+        mode: Mode,
         flags: i32,
     ) -> io::Result<(fuser::FileAttr, u64)> {
         self.faults.room_for_a_name()?;
         let flags = OFlags::from_bits_retain(flags as u32) - OFlags::APPEND - OFlags::DSYNC - OFlags::SYNC;
         let folder = self.nodes.get(parent)?;
         let flags = flags | OFlags::CREATE | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let file = fs::openat(&*folder, name, flags, Mode::from_raw_mode(mode))?;
+        let file = fs::openat(&*folder, name, flags, mode)?;
         let attr = self.nodes.look_up(parent, name)?;
         Ok((attr, self.files.add(Arc::new(File::from(file)))))
     }
@@ -214,21 +214,12 @@ impl Filesystem for SlowFs {
         &self,
         _req: &Request,
         ino: INodeNo,
-        mode: Option<u32>,
-        uid: Option<u32>,
-        gid: Option<u32>,
-        size: Option<u64>,
-        atime: Option<TimeOrNow>,
-        mtime: Option<TimeOrNow>,
-        _ctime: Option<SystemTime>,
+        changes: SetAttr,
         fh: Option<FileHandle>,
-        _crtime: Option<SystemTime>,
-        _chgtime: Option<SystemTime>,
-        _bkuptime: Option<SystemTime>,
-        _flags: Option<fuser::BsdFileFlags>,
+        _kill_suid_gid: bool,
         reply: ReplyAttr,
     ) {
-        match self.set(ino, mode, (uid, gid), size, (atime, mtime), fh) {
+        match self.set(ino, changes, fh) {
             Ok(attr) => reply.attr(&TTL, &attr),
             Err(error) => reply.error(error.into()),
         }
@@ -250,12 +241,14 @@ impl Filesystem for SlowFs {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyEntry,
     ) {
         let made = self.faults.room_for_a_name().and_then(|()| {
-            fs::mkdirat(&*self.nodes.get(parent)?, name, Mode::from_raw_mode(mode))?;
+            fs::mkdirat(&*self.nodes.get(parent)?, name, permissions(mode))?;
             self.nodes.look_up(parent, name)
         });
         answer_entry(reply, made);
@@ -277,7 +270,16 @@ impl Filesystem for SlowFs {
         );
     }
 
-    fn symlink(&self, _req: &Request, parent: INodeNo, link_name: &OsStr, target: &Path, reply: ReplyEntry) {
+    fn symlink(
+        &self,
+        _req: &Request,
+        parent: INodeNo,
+        link_name: &OsStr,
+        target: &Path,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
+        reply: ReplyEntry,
+    ) {
         let made = self.nodes.get(parent).and_then(|folder| {
             fs::symlinkat(target, &*folder, link_name)?;
             self.nodes.look_up(parent, link_name)
@@ -293,6 +295,7 @@ impl Filesystem for SlowFs {
         newparent: INodeNo,
         newname: &OsStr,
         flags: RenameFlags,
+        _owner: Option<Owner>,
         reply: ReplyEmpty,
     ) {
         let flags = fs::RenameFlags::from_bits_retain(flags.bits());
@@ -313,7 +316,7 @@ impl Filesystem for SlowFs {
         answer_entry(reply, made);
     }
 
-    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
+    fn open(&self, _req: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {
         match self.open_node(ino, flags.0) {
             Ok(fh) => reply.opened(FileHandle(fh), FopenFlags::FOPEN_KEEP_CACHE),
             Err(error) => reply.error(error.into()),
@@ -325,12 +328,15 @@ impl Filesystem for SlowFs {
         _req: &Request,
         parent: INodeNo,
         name: &OsStr,
-        mode: u32,
-        _umask: u32,
-        flags: i32,
+        mode: fuser::Mode,
+        _umask: fuser::Mode,
+        flags: OpenFlags,
+        _kill_suid_gid: bool,
+        _owner: Owner,
+        _contexts: &[SecurityContext<'_>],
         reply: ReplyCreate,
     ) {
-        match self.create_node(parent, name, mode, flags) {
+        match self.create_node(parent, name, permissions(mode), flags.0) {
             Ok((attr, fh)) => reply.created(
                 &TTL,
                 &attr,
@@ -478,7 +484,7 @@ impl Filesystem for SlowFs {
         fh: FileHandle,
         offset: u64,
         length: u64,
-        mode: i32,
+        mode: FallocateFlags,
         reply: ReplyEmpty,
     ) {
         let done = self
@@ -487,7 +493,7 @@ impl Filesystem for SlowFs {
             .ok_or(rustix::io::Errno::BADF.into())
             .and_then(|file| {
                 self.faults.grow(&file, offset + length)?;
-                let flags = fs::FallocateFlags::from_bits_retain(mode as u32);
+                let flags = fs::FallocateFlags::from_bits_retain(mode.bits() as u32);
                 Ok(fs::fallocate(&*file, flags, offset, length)?)
             });
         answer(reply, done);

@@ -297,7 +297,7 @@ fn extended_usage_allows(certificate: &X509Ref, role: Role) -> bool {
     };
     let der = certificate.to_der().unwrap_or_default();
     let parsed = CertificateInner::<Raw>::from_der(&der);
-    match parsed.and_then(|parsed| parsed.tbs_certificate.get::<ExtendedKeyUsage>()) {
+    match parsed.and_then(|parsed| parsed.tbs_certificate().get_extension::<ExtendedKeyUsage>()) {
         Ok(Some((_, ExtendedKeyUsage(usages)))) => {
             usages.contains(&wanted) || usages.contains(&ANY_EXTENDED_KEY_USAGE)
         }
