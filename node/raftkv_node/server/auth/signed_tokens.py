@@ -44,11 +44,12 @@ class SignedTokens:
     """Signs and verifies auth tokens. The constructor raises ``ValueError`` if the keys cannot be used."""
 
     def __init__(self, settings: AuthToken, *, wall: Callable[[], float] = time) -> None:
-        self._method = settings.method
         self._seconds = settings.seconds
         self._wall = wall
-        self._private, self._public = _keys(settings)
-        self.weakness = jwt.get_algorithm_by_name(settings.method).check_key_length(self._public) or ""
+        private, public = _keys(settings)
+        self._private: Any = None if private is None else jwt.Key.load(private, settings.method)
+        self._public = jwt.Key.load(public, settings.method)
+        self.weakness = self._public.Algorithm.check_key_length(self._public.prepared) or ""
         """A warning about a key that is too short. Empty if the key is long enough."""
         warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
         self._cache: dict[bytes, tuple[bytes, float]] = {}
@@ -62,7 +63,7 @@ class SignedTokens:
     def sign(self, user: str, revision: int) -> str:
         """Returns a new token for `user` at the auth revision `revision`."""
         claims = {"username": user, "revision": revision, "exp": int(self._wall() + self._seconds)}
-        return str(jwt.encode(claims, self._private, algorithm=self._method))
+        return str(jwt.encode(claims, self._private))
 
     def proof_of(self, token: bytes, now: float | None = None) -> bytes:
         """Returns a token's proof of identity in the format of `store.sessions`, or only its hash if it is invalid."""
@@ -83,7 +84,7 @@ class SignedTokens:
         if len(token) > MAX_TOKEN_BYTES:
             return None
         try:
-            claims: dict[str, Any] = jwt.decode(token, self._public, algorithms=[self._method], options=_OPTIONS)
+            claims: dict[str, Any] = jwt.decode(token, self._public, options=_OPTIONS)
         except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
             return None  # the token is untrusted input
         user: Any = claims.get("username")
@@ -105,7 +106,7 @@ def _keys(settings: AuthToken) -> tuple[Any, Any]:
         if not secret:
             raise ValueError(f"{settings.private_key} is empty")
         try:
-            jwt.get_algorithm_by_name(settings.method).prepare_key(secret)
+            jwt.Key.load(secret, settings.method)
         except jwt.InvalidKeyError:
             raise ValueError(
                 f"{settings.private_key} contains an asymmetric key, but {settings.method} requires a shared secret"

@@ -114,9 +114,9 @@ def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> 
     tokens = SignedTokens(token_config("RS256", **files))
     private = Path(files["priv-key"]).read_bytes()
     claims = {"username": "root", "revision": 1}
-    assert token_user(tokens, jwt.encode(claims, private, "RS256")) == "root"
+    assert token_user(tokens, jwt.encode(claims, jwt.Key.load(private, "RS256"))) == "root"
     for method in ("RS384", "PS256"):
-        assert token_user(tokens, jwt.encode(claims, private, method)) == ""
+        assert token_user(tokens, jwt.encode(claims, jwt.Key.load(private, method))) == ""
     assert token_user(tokens, jwt.encode(claims, None, "none")) == ""
 
     def part(value: dict[str, Any]) -> bytes:
@@ -148,9 +148,9 @@ def test_a_token_with_a_different_signing_method_is_rejected(tmp_path: Path) -> 
 )
 def test_a_token_with_missing_or_invalid_claims_is_rejected(tmp_path: Path, claims: dict[str, Any]) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
-    secret = (tmp_path / "key.HS256").read_bytes()
-    assert token_user(tokens, jwt.encode(claims, secret, "HS256")) == ""
-    assert token_user(tokens, jwt.encode({"username": "ann", "revision": 1.0, "aud": "x"}, secret, "HS256")) == "ann"
+    secret = jwt.Key.load((tmp_path / "key.HS256").read_bytes(), "HS256")
+    assert token_user(tokens, jwt.encode(claims, secret)) == ""
+    assert token_user(tokens, jwt.encode({"username": "ann", "revision": 1.0, "aud": "x"}, secret)) == "ann"
 
 
 @settings(max_examples=100, deadline=None, derandomize=True, database=None)
@@ -298,7 +298,7 @@ def test_an_auth_change_invalidates_older_tokens_only_for_kv_and_watch_requests(
 
 
 def test_an_invalid_token_is_rejected_by_every_member(three: Cluster, root: Client) -> None:
-    forged = jwt.encode({"username": "root", "revision": 1 << 40}, "x" * 32, "HS256")
+    forged = jwt.encode({"username": "root", "revision": 1 << 40}, jwt.Key.load("x" * 32, "HS256"))
     for member in three.members:
         for token in ("void", forged, root.token[:-4] + "AAAA"):
             assert refusal(Client(member, token).kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == INVALID_TOKEN
