@@ -211,7 +211,7 @@ pure-wheels: $(TOOLS_VENV)/.deps
 	$(TOOLS)/pip wheel --no-deps --wheel-dir dist ./client ./operator
 
 ## Build the images raftkv, raftkv-node and raftkv-operator.
-## PUSH=REGISTRY/... PLATFORMS=linux/amd64,linux/arm64 BASE=IMAGE. REFRESH=1 updates the base image and its packages.
+## PUSH=REGISTRY/... PLATFORMS=linux/amd64,linux/arm64 BASE=IMAGE. REFRESH=1 updates the base image, its packages and Rust.
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
 

@@ -3,7 +3,7 @@
 #   PUSH=registry.example/team   names them so, and pushes them
 #   PLATFORMS=linux/amd64,linux/arm64   with PUSH, by docker's buildx and an emulator or a builder for each
 #   BASE=...    another base image; BUILD_OPTIONS=...   more options for docker build
-#   REFRESH=1   pulls the base image again, and updates its packages
+#   REFRESH=1   pulls the base image and the Rust image again, and updates the base image's packages
 #   DEBIAN_MIRROR, PIP_INDEX_URL, CARGO_INDEX_URL, RUST_IMAGE   replace the sources of the downloads (docs/build.md)
 #   TAG_SUFFIX=-arm64   is appended to the version in each tag
 #   COSIGN_KEY=FILE   signs what was pushed
@@ -43,10 +43,13 @@ done
 refreshed=.cache/image-refreshed
 if [ -n "${REFRESH:-}" ]; then
   base=${BASE:-$(sed -n 's/^ARG BASE=//p' Dockerfile)}
-  # A base without a repository digest was created locally. The build itself pulls a missing base.
-  if [[ $(registry_digests "$base" 2>/dev/null) == *@* ]] && ! docker pull "$base"; then
-    echo "make image: cannot pull $base. The build uses the local copy, and updates its packages." >&2
-  fi
+  rust=${RUST_IMAGE:-$(sed -n 's/^ARG RUST_IMAGE=//p' Dockerfile)}
+  for image in "$base" "$rust"; do
+    # An image without a repository digest was created locally. The build itself pulls a missing image.
+    if [[ $(registry_digests "$image" 2>/dev/null) == *@* ]] && ! docker pull "$image"; then
+      echo "make image: cannot pull $image. The build uses the local copy, and updates Debian's packages." >&2
+    fi
+  done
   mkdir -p .cache
   date -u +%Y-%m-%dT%H:%M:%SZ >"$refreshed"
 fi

@@ -131,6 +131,9 @@ def test_an_earlier_download_does_not_hide_a_usable_rust(replace_binary, tmp_pat
     [
         ("Dockerfile", "RUST_IMAGE=rust:1.{}-"),
         ("setup.py", "CARGO_AT_LEAST = (1, {})"),
+        ("tests/faults/fuzz/engine/Cargo.toml", 'rust-version = "1.{}"'),
+        ("tests/interop/conformance/tonic/Cargo.toml", 'rust-version = "1.{}"'),
+        ("tests/support/slowfs/Cargo.toml", 'rust-version = "1.{}"'),
         ("docs/build.md", "| cargo and rustc | 1.{} or later"),
         ("docs/build.md", "`rust:1.{}-"),
         ("docs/install.md", "Rust 1.{} or later"),

@@ -7,7 +7,7 @@ python=$(readlink /usr/bin/python3)
 target=aarch64-unknown-linux-gnu
 mkdir -p "$into/site"
 
-# The standard library for arm64 comes from Debian's backports, with its compiler. They can be a release behind.
+# The standard library for arm64 comes with the compiler of Debian's backports, which can be one release behind.
 sed -n 's/ trixie / trixie-backports /p' /etc/apt/sources.list >/etc/apt/sources.list.d/backports.list
 dpkg --add-architecture arm64
 apt-get -qq update

@@ -138,9 +138,10 @@ def arm64() -> None:
 
 def oldrust() -> None:
     """An ordinary user with the Rust of Ubuntu 24.04, for whom make downloads the required version."""
-    installed(binaries.RUST)  # A mirror that lags behind conda-forge skips this host.
+    installed(binaries.RUST)  # The host is skipped if the mirror lags behind conda-forge.
     with _machine(rust=installed("rust=1.75").parent) as machine:
-        machine.run("cargo --version; make test-rust")
+        machine.run("cargo --version; rm -rf .venv/.built node/native/target")
+        readme.run_example(machine)
 
 
 def python() -> None:

@@ -43,7 +43,7 @@ def missing_prerequisite() -> str | None:
     """The reason why images cannot be built on this machine, or None."""
     if shutil.which("docker") is None or not _succeeds("docker", "info"):
         return "no Docker engine answers on this machine"
-    if shutil.which("rustc") is None or rust_toolchain() == Path("/usr"):
+    if shutil.which("rustc") is None or str(rust_toolchain()) in ("/usr", "/usr/local"):
         return "the images require a Rust toolchain in a directory of its own, such as rustup's"
     if _succeeds("docker", "image", "inspect", _BASE):
         return None
@@ -100,7 +100,7 @@ def base_image() -> str:
 
 
 def _rust_image() -> str:
-    """The name of an image that has this machine's toolchain where the official image has its own."""
+    """The name of an image with this machine's toolchain in `/usr/local/rustup/toolchains`, like the official image."""
     name = f"raftkv-test-rust:{subprocess.check_output(['rustc', '--version'], text=True).split()[1]}"
     with _exclusively(name), tempfile.NamedTemporaryFile() as archive:
         if not _succeeds("docker", "image", "inspect", name):

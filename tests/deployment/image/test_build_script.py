@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tools.binaries import RUST_VERSION
+
 _ROOT = Path(__file__).parents[3]
 _VERSION = re.findall(r'^version = "(.*)"', (_ROOT / "pyproject.toml").read_text(), flags=re.MULTILINE)[0]
 
@@ -60,9 +62,9 @@ def test_a_missing_prerequisite_is_reported_before_any_build(
 @pytest.mark.parametrize(
     ("docker", "variables", "pulls"),
     [
-        ("echo debian@sha256:1", {}, ["pull debian:trixie-slim"]),
+        ("echo debian@sha256:1", {}, ["pull debian:trixie-slim", f"pull rust:{RUST_VERSION}-slim-trixie"]),
         ("exit 0", {"BASE": "local"}, []),
-        ('echo offline@sha256:1; [ "$1" != pull ]', {"BASE": "offline"}, ["pull offline"]),
+        ('echo offline@sha256:1; [ "$1" != pull ]', {"BASE": "offline", "RUST_IMAGE": "r"}, ["pull offline", "pull r"]),
     ],
     ids=["registry", "local base", "unreachable registry"],
 )
@@ -71,7 +73,7 @@ def test_a_refresh_replaces_the_cached_packages_in_this_and_all_later_builds(
 ) -> None:
     done, calls = _make_image(tmp_path, docker, REFRESH="1", **variables)
     assert done.returncode == 0, done.stderr
-    assert ("cannot pull" in done.stderr) == (pulls == ["pull offline"])
+    assert ("cannot pull" in done.stderr) == ("pull offline" in pulls)
     calls += _make_image(tmp_path, docker, **variables)[1]
     assert [call for call in calls if "pull" in call] == pulls
     times = re.findall(r"--build-arg REFRESHED=(\S+)", "\n".join(calls))

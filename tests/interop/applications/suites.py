@@ -142,7 +142,7 @@ SUITES = (
         environment={"TEST_ETCD_HTTP_URL": "http://localhost:2379"},
     ),
     Crate(
-        *("etcd-client", "etcd-client", "0.21.0", 1, ("client", "namespace")),
+        *("etcd-client", "etcd-client", "0.21.1", 1, ("client", "namespace")),
         flags=("--auth-token-ttl", "2"),
         first="etcdctl user add --new-user-password=rootpwd root && etcdctl user grant-role root root",
     ),

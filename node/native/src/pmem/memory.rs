@@ -39,17 +39,14 @@ impl Flush {
     }
 
     /// Returns the best flush instruction that this CPU supports.
-    // CPUID became a safe intrinsic only after the oldest supported compiler (the one in Debian 13).
-    #[allow(unused_unsafe)]
     pub fn detect() -> Self {
         #[cfg(target_arch = "x86_64")]
         {
             use core::arch::x86_64::{__cpuid, __cpuid_count};
-            // SAFETY: every x86-64 CPU has the CPUID instruction. Leaf 0 reports the highest supported leaf.
-            if unsafe { __cpuid(0) }.eax >= 7 {
+            // Leaf 0 reports the highest supported leaf.
+            if __cpuid(0).eax >= 7 {
                 // CPUID leaf 7, sub-leaf 0: EBX bit 24 is CLWB, bit 23 is CLFLUSHOPT.
-                // SAFETY: every x86-64 CPU has CPUID, and the check above shows that leaf 7 exists.
-                let ebx = unsafe { __cpuid_count(7, 0) }.ebx;
+                let ebx = __cpuid_count(7, 0).ebx;
                 if ebx & (1 << 24) != 0 {
                     return Flush::Clwb;
                 }
