@@ -43,7 +43,9 @@ def missing_prerequisite() -> str | None:
     """The reason why images cannot be built on this machine, or None."""
     if shutil.which("docker") is None or not _succeeds("docker", "info"):
         return "no Docker engine answers on this machine"
-    if shutil.which("rustc") is None or str(rust_toolchain()) in ("/usr", "/usr/local"):
+    if shutil.which("rustc") is None or not _succeeds("rustc", "--version"):
+        return "no working rustc is on PATH (make binaries)"
+    if str(rust_toolchain()) in ("/usr", "/usr/local"):
         return "the images require a Rust toolchain in a directory of its own, such as rustup's"
     if _succeeds("docker", "image", "inspect", _BASE):
         return None
