@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from os.path import commonprefix
 from statistics import fmean
 
 from raftkv_client import requests
@@ -54,7 +53,8 @@ def _page_keys(kvs: list[KeyValue]) -> int:
 
 
 def _shared_bytes(first: bytes, last: bytes) -> int:
-    return len(commonprefix((first, last)))  # noqa: RUF071 (keys are not paths)
+    length = min(len(first), len(last))
+    return next((index for index in range(length) if first[index] != last[index]), length)
 
 
 def _ends(first: bytes, last: bytes, branches: set[int]) -> Iterator[bytes]:
