@@ -77,9 +77,9 @@ class Crate(Suite):
     def _fetch(self) -> None:
         """Has cargo unpack the crate into its registry cache, then builds a writable copy."""
         asking = CACHE / "asking"
-        asking.mkdir(exist_ok=True)
+        asking.mkdir(parents=True, exist_ok=True)
         (asking / "Cargo.toml").write_text(
-            f'[package]\nname = "asking"\nversion = "0.0.0"\nedition = "2021"\n[lib]\npath = "lib.rs"\n'
+            f'[package]\nname = "asking"\nversion = "0.0.0"\nedition = "2024"\n[lib]\npath = "lib.rs"\n'
             f'[dependencies]\n{self.package} = "={self.version}"\n[workspace]\n'
         )
         (asking / "lib.rs").touch()
