@@ -42,9 +42,8 @@ done
 # Later builds pass the same time. Without it, they would return to the outdated layers in Docker's cache.
 refreshed=.cache/image-refreshed
 if [ -n "${REFRESH:-}" ]; then
-  base=${BASE:-$(sed -n 's/^ARG BASE=//p' Dockerfile)}
-  rust=${RUST_IMAGE:-$(sed -n 's/^ARG RUST_IMAGE=//p' Dockerfile)}
-  for image in "$base" "$rust"; do
+  for argument in BASE RUST_IMAGE; do
+    image=${!argument:-$(sed -n "s/^ARG $argument=//p" Dockerfile)}
     # An image without a repository digest was created locally. The build itself pulls a missing image.
     if [[ $(registry_digests "$image" 2>/dev/null) == *@* ]] && ! docker pull "$image"; then
       echo "make image: cannot pull $image. The build uses the local copy, and updates Debian's packages." >&2

@@ -241,6 +241,10 @@ mod tests {
         generation: 7,
         seed: 0xdead_beef,
     };
+    const NEXT_GENERATION: Codec = Codec {
+        generation: 8,
+        ..CODEC
+    };
 
     fn sample(payload: &[u8]) -> Vec<u8> {
         let mut out = Vec::new();
@@ -280,17 +284,7 @@ mod tests {
     #[test]
     fn another_generation_secret_or_position_is_no_record() {
         let bytes = sample(b"hello");
-        assert!(
-            decode(
-                &bytes,
-                Codec {
-                    generation: 8,
-                    ..CODEC
-                },
-                128
-            )
-            .is_none()
-        );
+        assert!(decode(&bytes, NEXT_GENERATION, 128).is_none());
         assert!(decode(&bytes, Codec { seed: 1, ..CODEC }, 128).is_none());
         assert!(decode(&bytes, CODEC, 192).is_none());
     }
@@ -301,16 +295,6 @@ mod tests {
     fn d1_the_generation_is_part_of_the_checksum() {
         let mut bytes = sample(b"hello");
         bytes[16..24].copy_from_slice(&8u64.to_le_bytes());
-        assert!(
-            decode(
-                &bytes,
-                Codec {
-                    generation: 8,
-                    ..CODEC
-                },
-                128
-            )
-            .is_none()
-        );
+        assert!(decode(&bytes, NEXT_GENERATION, 128).is_none());
     }
 }

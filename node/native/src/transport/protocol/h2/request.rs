@@ -174,15 +174,9 @@ fn is_value(value: &[u8]) -> bool {
 fn all_bytes(bytes: &[u8], is_allowed: impl Fn(u8) -> bool) -> bool {
     const BLOCK_BYTES: usize = 8;
     let all = |block: &[u8]| block.iter().fold(true, |all, &b| all & is_allowed(b));
+    let (blocks, _) = bytes.as_chunks::<BLOCK_BYTES>();
     match bytes.last_chunk::<BLOCK_BYTES>() {
-        Some(last) => {
-            all(last)
-                && bytes
-                    .as_chunks::<BLOCK_BYTES>()
-                    .0
-                    .iter()
-                    .all(|block| all(block))
-        }
+        Some(last) => all(last) && blocks.iter().all(|block| all(block)),
         None => all(bytes),
     }
 }
