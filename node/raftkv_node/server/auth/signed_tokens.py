@@ -46,9 +46,7 @@ class SignedTokens:
     def __init__(self, settings: AuthToken, *, wall: Callable[[], float] = time) -> None:
         self._seconds = settings.seconds
         self._wall = wall
-        private, public = _keys(settings)
-        self._private: Any = None if private is None else jwt.Key.load(private, settings.method)
-        self._public = jwt.Key.load(public, settings.method)
+        self._private, self._public = _keys(settings)
         self.weakness = self._public.Algorithm.check_key_length(self._public.prepared) or ""
         """A warning about a key that is too short. Empty if the key is long enough."""
         warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
@@ -106,12 +104,12 @@ def _keys(settings: AuthToken) -> tuple[Any, Any]:
         if not secret:
             raise ValueError(f"{settings.private_key} is empty")
         try:
-            jwt.Key.load(secret, settings.method)
+            shared = jwt.Key.load(secret, settings.method)
         except jwt.InvalidKeyError:
             raise ValueError(
                 f"{settings.private_key} contains an asymmetric key, but {settings.method} requires a shared secret"
             ) from None
-        return secret, secret
+        return shared, shared
     private = (
         _check_key_type(settings, settings.private_key, _private_key(settings.private_key, secret)) if secret else None
     )
@@ -121,10 +119,12 @@ def _keys(settings: AuthToken) -> tuple[Any, Any]:
             settings, settings.public_key, _public_key(settings.public_key, _read(settings.public_key))
         )
     if private is None:
-        return None, public
+        if public is None:
+            raise ValueError(f"{settings.private_key} is empty")
+        return None, jwt.Key.load(public, settings.method)
     if public is not None and public != private.public_key():
         raise ValueError(f"{settings.public_key} is not the public key of {settings.private_key}")
-    return private, private.public_key()
+    return jwt.Key.load(private, settings.method), jwt.Key.load(private.public_key(), settings.method)
 
 
 def _read(path: Path | None) -> bytes:

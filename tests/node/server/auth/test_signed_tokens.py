@@ -216,6 +216,7 @@ def test_unusable_key_files_are_rejected_with_the_reason(tmp_path: Path) -> None
         ("RS256", {**rs, "pub-key": foreign["pub-key"]}, "foreign.RS256.pub is not the public key of"),
         ("HS256", {"priv-key": rs["priv-key"]}, "key.RS256 contains an asymmetric key, but HS256 requires a shared"),
         ("HS256", {"priv-key": str(tmp_path / "empty")}, "empty is empty"),
+        ("RS256", {"priv-key": str(tmp_path / "empty")}, "empty is empty"),
     ):
         with pytest.raises(ValueError, match=message):
             SignedTokens(token_config(method, **files))
