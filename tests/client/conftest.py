@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 
 import pytest
@@ -11,6 +12,17 @@ from tests.support.client.blocking import blocking_aio_client
 from tests.support.client.clusters import endpoints, members
 from tests.support.client.fake_member import FakeMember
 from tests.support.server.processes import Cluster
+
+
+@pytest.fixture(autouse=True)
+def _without_errors_of_earlier_event_loops(monkeypatch):
+    """gRPC logs an error in the current test if it completes a call of an earlier test, whose event loop is closed."""
+
+    def is_current(record):
+        is_from_grpc = "PollerCompletionQueue" in record.getMessage()
+        return not (is_from_grpc and record.exc_info and str(record.exc_info[1]) == "Event loop is closed")
+
+    monkeypatch.setattr(logging.getLogger("asyncio"), "filters", [is_current])
 
 
 @pytest.fixture(scope="module")

@@ -237,8 +237,7 @@ def test_a_cancellation_at_any_await_leaves_no_watch_lease_lock_or_task(one, lea
                         break
 
     asyncio.run(main())
-    # gRPC logs an error if it completes a call of an earlier test after that test's event loop was closed.
-    assert not [message for message in caplog.messages if "PollerCompletionQueue" not in message]
+    assert not caplog.messages
 
 
 def test_a_cancelled_scope_closes_its_client_only_after_the_release(one):
