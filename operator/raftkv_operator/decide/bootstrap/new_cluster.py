@@ -94,6 +94,9 @@ def open_cluster(view: ClusterView) -> Action | None:
     conf, cluster_identity = view.configuration, view.cluster_identity
     if cluster_identity.phase != "Latched" or conf is None or conf.changing:
         return None
+    # A voter restarts to release the backup's volume, and still responds while its pod terminates.
+    if any(m.pod is not None and m.pod.mounts_other_claim for m in view.present if view.may_vote(m)):
+        return None
     # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
     desired = 1 if cluster_identity.abandoned else view.spec.desired_voters
     if len(conf.voters) < desired or conf.live_voters < len(conf.voters) or not allows_opening(view):

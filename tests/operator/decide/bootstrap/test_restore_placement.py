@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from raftkv_node.backup.parsers import restore_parser
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, PERSISTENT_VOLUMES, PODS
@@ -63,6 +65,24 @@ def test_a_restore_in_place_runs_on_the_host_of_the_backup():
     world = LocalBackupWorld(sample(3))
     world.settle()
     world.apply({**sample(3), "recovery": {"clusterID": world.status["clusterID"], "backTo": ON_CLAIM}})
+    world.check_restored()
+
+
+@pytest.mark.parametrize(("replicas", "is_in_place"), [(1, False), (1, True), (3, True)])
+def test_a_restored_cluster_opens_only_after_its_only_voter_has_released_the_backup_volume(replicas, is_in_place):
+    """A terminating member still responds. Clients would otherwise see a ready cluster just before an outage."""
+    world = LocalBackupWorld(sample(replicas) if is_in_place else {**restoring(ON_CLAIM), "replicas": replicas})
+    if is_in_place:
+        world.settle()
+        world.apply({**sample(replicas), "recovery": {"clusterID": world.status["clusterID"], "backTo": ON_CLAIM}})
+    world.stop_time = timedelta(seconds=5)
+    loop = world.operator()
+    for _ in range(200):
+        world.step(loop)
+        if world.backups.restored_from and world.status["identity"]["phase"] == "Opened":
+            break
+    assert world.status["identity"]["phase"] == "Opened"
+    assert not any(one["name"] == "backups" for pod in world.of(PODS) for one in pod["spec"]["volumes"])
     world.check_restored()
 
 
