@@ -175,14 +175,10 @@ def full(stage: Stage) -> None:
         channel(made.members[0].endpoint) as connection,
     ):
         stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
-        maintenance = rpc_pb2_grpc.MaintenanceStub(connection)  # type: ignore[no-untyped-call]
 
         def fill(share: float) -> None:
-            """Writes until this share of the quota is in use or a write is rejected."""
-            number = 0
-            # While the other scenarios start, a scrape can take longer than `NodeProcess.metric` waits.
-            while maintenance.Status(rpc_pb2.StatusRequest(), timeout=30).dbSizeInUse < share * quota:
-                number += 1
+            """Writes values of this share of the quota, or until a write is rejected. The reported size lags behind."""
+            for number in range(int(share * quota) // len(_VALUE)):
                 try:
                     stub.Put(rpc_pb2.PutRequest(key=b"%f/%d" % (share, number), value=_VALUE), timeout=30)
                 except grpc.RpcError as error:
