@@ -17,6 +17,7 @@ import pytest
 from raftkv_node.api import methods
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.lifecycle.readiness import READY_LINE
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.services.unary import handler_name
 
@@ -262,6 +263,40 @@ def test_a_fatal_exception_exits_with_a_traceback(tmp_path: Path, mode: str, tar
         assert "exiting after a fatal error" in one.log_text().splitlines()[-1]
 
 
+LOG_CONTINUOUSLY = """
+import runpy, sys, time
+from raftkv_node.server.transport.failures import FailureLog
+
+def check(self, now):
+    while True:
+        self._logger.warn("a connection failed")
+        time.sleep(0.0001)
+
+FailureLog.check = check
+runpy.run_path(sys.argv.pop(1), run_name="__main__")
+"""
+
+
+def test_the_reason_for_an_exit_is_the_last_line_while_another_thread_logs(tmp_path: Path) -> None:
+    target = "store.apply.state_machine:StateMachine._apply_batch"
+
+    class Member(FaultyMember):
+        targets = (target,)
+
+        def raftkv(self) -> list[str]:
+            python, option, *script = super().raftkv()
+            return [python, option, "-c", LOG_CONTINUOUSLY, *script]
+
+    with cluster(tmp_path, 1, "adr", make=Member) as made:
+        (one,) = made.members
+        wait_until("the thread's lines", lambda: "a connection failed" in one.log_text())
+        one.arm(target)
+        one.error_of(Method.PUT, **KEY)
+        assert one.wait() == 72
+    assert "exiting after a fatal error" in one.log_text().splitlines()[-1]
+    assert "a connection failed" not in one.log_text().partition("Traceback")[2]
+
+
 @pytest.mark.parametrize(
     ("method", "target", "is_forwarded"),
     [
@@ -332,13 +367,16 @@ def test_an_entry_that_stops_all_members_is_named_and_the_state_before_it_is_sal
 
     with faulty(tmp_path, [target], "disk", size=2) as members:
         one = next(other for other in members if other.leads())
+        # Until then, the member's own command that publishes its URLs could share the entry.
+        wait_until("readiness", lambda: READY_LINE in one.log_text())
         one.metadata = users.enable(one).metadata
         (response,) = one.responses(Method.PUT, **KEY, value=b"before")
         for other in members:
             other.arm(target, "confidential")
         assert one.error_of(Method.PUT, **KEY, value=b"confidential")
         assert one.wait() == 72
-    (entry,) = re.findall(r"log entry \d+ \(Put by 'root'\) cannot be applied", one.log_text().splitlines()[-1])
+    entry = re.search(r"log entry \d+ \(Put by 'root'\) cannot be applied", one.log_text().splitlines()[-1])
+    assert entry, one.log_text()
     assert "Traceback" in one.log_text() and "confidential" not in one.log_text()
 
     cluster_id = rpc_pb2.PutResponse.FromString(response).header.cluster_id
@@ -349,6 +387,6 @@ def test_an_entry_that_stops_all_members_is_named_and_the_state_before_it_is_sal
         ([*salvage, "--accept-data-loss"], 0),
     ):
         code, output = run(*command)
-        assert code == expected and entry in output and "confidential" not in output, output
+        assert code == expected and entry[0] in output and "confidential" not in output, output
     contents = Path(snapshot).read_bytes()
     assert b"before" in contents and b"confidential" not in contents

@@ -82,7 +82,7 @@ def _main(arguments: Sequence[str]) -> int:
     deferred = DeferredSigterm(config, logger)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # `launcher` has blocked it during the imports
     try:
-        with deferred.holding_files():
+        with logger.muting_background_on_failure(), deferred.holding_files():
             node = start_node(config, logger, deferred)
     except (LogFailed, IndexBroken) as error:
         print_traceback(error)

@@ -43,7 +43,7 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # libc or a new thread may be unavailable
         HugePages(logger, node.metrics).start()
     try:
-        with _saving_files_on_failure(node, logger):
+        with logger.muting_background_on_failure(), _saving_files_on_failure(node, logger):
             readiness = Readiness(node, logger, monotonic())
             while not node.stopping:
                 node.turn()

@@ -8,8 +8,9 @@ from __future__ import annotations
 import contextlib
 import json
 import sys
+import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
@@ -34,6 +35,9 @@ class Logger:
         self._json = log_format == "json"
         self._streams = (sys.stderr if stream is None else stream, *copies)
         self._clock = clock
+        self._background_lock = threading.RLock()
+        """Not taken for the main thread's events, because a signal handler may log while it holds an output's lock."""
+        self._is_background_muted = False
         buffers = [getattr(destination, "buffer", None) for destination in self._streams]
         self._outputs = [destination for destination in buffers if isinstance(destination, Output)]
         for output in self._outputs:
@@ -45,6 +49,19 @@ class Logger:
     def dropped_lines(self) -> int:
         """Number of lines that were dropped because their destination did not accept them in time."""
         return sum(output.dropped_lines for output in self._outputs)
+
+    @contextlib.contextmanager
+    def muting_background_on_failure(self) -> Iterator[None]:
+        """Discards the events of all threads but the main thread once the block has raised an exception.
+
+        The process then exits or restarts. The reason must be its last line, which the operator reports.
+        """
+        try:
+            yield
+        except BaseException:
+            with self._background_lock:
+                self._is_background_muted = True
+            raise
 
     def debug(self, event: str, **fields: Any) -> None:
         self._write("debug", event, fields)
@@ -62,6 +79,14 @@ class Logger:
         if _LEVELS[level] < self._threshold:
             return
         line = self._line(level, event, fields) + "\n"
+        if threading.current_thread() is threading.main_thread():
+            self._write_line(line)
+            return
+        with self._background_lock:
+            if not self._is_background_muted:
+                self._write_line(line)
+
+    def _write_line(self, line: str) -> None:
         for stream in self._streams:
             # A failed write must not stop the node. The cause can be a closed pipe, a full disk, or a signal handler
             # that logs in the middle of another line ("reentrant call").
