@@ -193,7 +193,7 @@ class EventDispatcher:
         elif method == Method.LEASE_KEEP_ALIVE:
             frontend.keep_alives.open(call_id, needs_leader, token)
         elif method == Method.OBSERVE:
-            user = node.member.store.accounts.sessions.user_of(token)
+            user = stream.user = node.member.store.accounts.sessions.user_of(token)
             services.elections.observe(
                 ServerStream(call_id, method, node.engine, node.metrics, user), needs_leader, user
             )
