@@ -375,8 +375,8 @@ def test_an_entry_that_stops_all_members_is_named_and_the_state_before_it_is_sal
             other.arm(target, "confidential")
         assert one.error_of(Method.PUT, **KEY, value=b"confidential")
         assert one.wait() == 72
-    entry = re.search(r"log entry \d+ \(Put by 'root'\) cannot be applied", one.log_text().splitlines()[-1])
-    assert entry, one.log_text()
+    entries = re.findall(r"log entry \d+ \(Put by 'root'\) cannot be applied", one.log_text().splitlines()[-1])
+    assert len(entries) == 1, one.log_text()
     assert "Traceback" in one.log_text() and "confidential" not in one.log_text()
 
     cluster_id = rpc_pb2.PutResponse.FromString(response).header.cluster_id
@@ -387,6 +387,6 @@ def test_an_entry_that_stops_all_members_is_named_and_the_state_before_it_is_sal
         ([*salvage, "--accept-data-loss"], 0),
     ):
         code, output = run(*command)
-        assert code == expected and entry[0] in output and "confidential" not in output, output
+        assert code == expected and entries[0] in output and "confidential" not in output, output
     contents = Path(snapshot).read_bytes()
     assert b"before" in contents and b"confidential" not in contents
