@@ -28,6 +28,7 @@ RELEASES = {
     "0.6.0": "3a3d7ff",
     "0.7.0": "e3389ef",
     "0.8.0": "e08b405",
+    "0.9.0": "2363d0d",
 }
 """Maps versions to commits, oldest first. Add a release here once it is published."""
 PREVIOUS = list(RELEASES)[-1]

@@ -6,7 +6,7 @@ metadata:
   name: memory
 spec:
   replicas: 3
-  version: 0.9.0
+  version: 0.10.0
   logBuffer:
     medium: Memory
     minimumDurability: process
