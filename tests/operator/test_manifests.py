@@ -297,7 +297,7 @@ def test_the_member_pod_has_the_expected_volumes_flags_and_image() -> None:
     arguments = container["args"]
     for wished in ("--operated", "--number=2", "--name=demo-2", "--minimum-durability=kernel", "--adr-size=64Mi"):
         assert wished in arguments
-    assert container["image"] == "ghcr.io/raftkv/raftkv:0.9.0"
+    assert container["image"] == "ghcr.io/raftkv/raftkv:0.10.0"
     assert container["terminationMessagePolicy"] == "FallbackToLogsOnError"
 
 
@@ -373,7 +373,7 @@ NEEDS_NO_RESTART = [
 ]
 NEEDS_RESTART = [
     {"pod": {"labels": {"team": "a"}}},
-    {"version": "0.10.0"},
+    {"version": "0.11.0"},
     {"image": {"repository": "elsewhere/raftkv"}},
     {"consensus": {"electionTimeout": "2s"}},
     {"logBuffer": {**PMEM, "size": "32Mi"}},
@@ -425,12 +425,12 @@ def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> Non
     later = replace(made, pod_hash="x", settings={**made.settings, "consensus.later": 1})
     assert Template.read(later.annotations()) == later
     assert not made.outdates(later)
-    assert _template(version="0.10.0").outdates(later)
+    assert _template(version="0.11.0").outdates(later)
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
 def test_a_malformed_pod_settings_annotation_restarts_no_member_without_tls(text: str) -> None:
-    made = _template(version="0.8.0")
+    made = _template(version="0.9.0")
     spoiled = Template.read({**made.annotations(), constants.ANNOTATION_SETTINGS: text})
     assert spoiled.settings == {}
     assert not made.outdates(spoiled)
@@ -477,11 +477,11 @@ def test_image_labels_annotations_and_scheduling_settings_from_the_spec_are_appl
     assert (pod["imagePullSecrets"], pod["priorityClassName"]) == ([{"name": "registry"}], "high")
     (spread,) = pod["topologySpreadConstraints"]
     assert spread["labelSelector"]["matchLabels"].items() <= made["labels"].items()
-    assert pod["containers"][0]["image"] == f"ghcr.io/raftkv/raftkv:0.9.0@{digest}"
+    assert pod["containers"][0]["image"] == f"ghcr.io/raftkv/raftkv:0.10.0@{digest}"
     body["metadata"]["uid"] = "u"
     view = StatefulSetView.read(body)
     assert view is not None
-    assert view.version == "0.9.0"
+    assert view.version == "0.10.0"
 
 
 def test_the_client_service_can_be_a_load_balancer() -> None:

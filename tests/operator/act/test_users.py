@@ -35,7 +35,7 @@ SHOP: Object = {
 
 
 def declared(group: Object) -> Auth:
-    found = Auth.parse({"auth": group}, "0.9.0")
+    found = Auth.parse({"auth": group}, "0.10.0")
     assert found is not None
     return found
 

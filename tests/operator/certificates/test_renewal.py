@@ -131,9 +131,9 @@ def test_the_renew_annotation_triggers_exactly_one_renewal() -> None:
 
 
 def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_path: Path) -> None:
-    world = created({**sample(3), "version": "0.8.0"})
+    world = created({**sample(3), "version": "0.9.0"})
     world.settle()
-    world.apply({**secure({"secretName": "mine", "clientSecretName": "mine-too"}), "version": "0.8.0"})
+    world.apply({**secure({"secretName": "mine", "clientSecretName": "mine-too"}), "version": "0.9.0"})
     loop = world.operator()
     for _ in range(20):
         world.step(loop)

@@ -64,8 +64,8 @@ def test_an_unschedulable_member_is_reported_with_the_scheduler_message() -> Non
 def test_an_image_pull_failure_is_reported_with_the_kubelet_message() -> None:
     world = settled(3)
     loop = world.operator()
-    world.bad_versions.add("0.8.9")
-    world.apply({**sample(3), "version": "0.8.9"})
+    world.bad_versions.add("0.9.9")
+    world.apply({**sample(3), "version": "0.9.9"})
     _steps(world, loop, 60)
     assert world.status["phase"] == "Updating"
     _assert_reported(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
@@ -177,7 +177,7 @@ def test_the_phase_reflects_bootstrap_scaling_updates_and_recovery() -> None:
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
     world.scale(3)
     assert _phases(world, loop) == ["Running", "Scaling", "Running"]
-    world.apply({**sample(3), "version": "0.9.1"})
+    world.apply({**sample(3), "version": "0.10.1"})
     assert _phases(world, loop) == ["Running", "Updating", "Running"]
     claim = world.of(CLAIMS)[1]
     world.refusals[claim["metadata"]["uid"]] = (66, "raftkv: lost")

@@ -17,7 +17,7 @@ __all__ = ["server"]  # fixtures
 @pytest.fixture(autouse=True)
 def running_image(server):
     for pod in server.record["pods"]:
-        pod["spec"]["containers"] = [{"name": "node", "image": "running:0.9.0"}]
+        pod["spec"]["containers"] = [{"name": "node", "image": "running:0.10.0"}]
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def add_schedule(server, **spec):
 
 def test_the_pod_has_the_image_that_runs_even_if_the_spec_names_a_missing_one(server, toolbox):
     server.record["cluster"]["spec"]["version"] = "9.9.9"
-    assert toolbox()["spec"]["containers"][0]["image"] == "running:0.9.0"
+    assert toolbox()["spec"]["containers"][0]["image"] == "running:0.10.0"
 
 
 def test_each_member_is_an_endpoint_once_even_if_none_is_ready(server, toolbox):

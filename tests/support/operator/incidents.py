@@ -217,7 +217,7 @@ def _running(replicas: int, version: str) -> IncidentWorld:
 
 def running(replicas: int = 3, *, expandable: bool = True, exits_when_full: bool = False) -> IncidentWorld:
     """Returns a reconciled cluster on local disks, without a spare host."""
-    world = _running(replicas, "0.8.0").fork()
+    world = _running(replicas, "0.9.0").fork()
     world.exits_when_full = exits_when_full
     world.fixed_classes = set() if expandable else {"standard"}
     return world

@@ -178,6 +178,6 @@ def _running(replicas: int, version: str) -> OutageWorld:
     return world
 
 
-def running(replicas: int = 3, version: str = "0.8.0") -> OutageWorld:
+def running(replicas: int = 3, version: str = "0.9.0") -> OutageWorld:
     """Returns a reconciled cluster whose members have run for a while."""
     return _running(replicas, version).fork()

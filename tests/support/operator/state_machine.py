@@ -197,8 +197,8 @@ class ClusterHistory:
             self._pass(1)
 
     def _edit_badly(self, _: int) -> None:
-        self.world.bad_versions.add("0.9.9")
-        self.world.apply({**self.world.cluster["spec"], "version": "0.9.9"})
+        self.world.bad_versions.add("0.10.9")
+        self.world.apply({**self.world.cluster["spec"], "version": "0.10.9"})
 
     def _share_hosts(self, _: int) -> None:
         self.world.apply({**self.world.cluster["spec"], "scheduling": {"antiAffinity": "Preferred"}})

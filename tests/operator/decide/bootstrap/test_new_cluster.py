@@ -104,7 +104,7 @@ def test_a_restore_skips_the_revisions_that_may_have_been_served(changes, expect
 @cases(
     {
         "supported": ({}, "Correct spec.bootstrap.restore"),
-        "release too old": ({"spec.version": "0.8.0", "spec.restore.allow_empty": True}, "version"),
+        "release too old": ({"spec.version": "0.9.0", "spec.restore.allow_empty": True}, "version"),
     }
 )
 def test_the_remedy_for_a_failed_restore_names_the_setting_to_correct(changes, expected):
@@ -143,7 +143,7 @@ def test_the_first_member_changes_only_if_no_disk_was_restored(changes, expected
         "too few voters": ({"spec.replicas": 5}, ""),
         "too few voters, successor": (SUCCESSOR | {"spec.replicas": 5}, "OpenCluster"),
         "voter down": ({"configuration.members.1.recent_active": False}, ""),
-        "authentication not enabled yet": ({"spec.auth": Auth.parse({"auth": {"enabled": True}}, "0.9.0")}, ""),
+        "authentication not enabled yet": ({"spec.auth": Auth.parse({"auth": {"enabled": True}}, "0.10.0")}, ""),
     }
 )
 def test_a_cluster_opens_only_with_its_voters_and_its_authentication(changes, expected):

@@ -167,10 +167,10 @@ def test_the_replication_pod_keeps_its_image_if_the_image_of_a_new_version_canno
 
 
 def _on_old_members(**follow):
-    world = World({**replica(), "version": "0.8.0"})
+    world = World({**replica(), "version": "0.9.0"})
     set_password(world, b"first")
     world.settle()
-    world.apply({**replica(**follow), "version": "0.8.0"})
+    world.apply({**replica(**follow), "version": "0.9.0"})
     run(world)
     return world
 
@@ -181,34 +181,34 @@ def _version(world):
 
 def test_the_replication_pod_is_upgraded_with_the_members_and_not_with_the_operator():
     world = _on_old_members()
-    assert _version(world) == "0.8.0"
-    world.apply({**replica(), "version": "0.8.1"})
+    assert _version(world) == "0.9.0"
+    world.apply({**replica(), "version": "0.9.1"})
     world.settle()
-    assert _version(world) == "0.8.1"
+    assert _version(world) == "0.9.1"
 
 
-@pytest.mark.parametrize("requested", ["0.8.0", "0.9.0"])
+@pytest.mark.parametrize("requested", ["0.9.0", "0.10.0"])
 def test_members_of_an_earlier_release_are_promoted_by_a_release_that_raises_the_revision(requested):
     access = {"auth": {"enabled": False}, "tls": {"clients": "Both"}}
-    world = World({**replica(), **access, "version": "0.8.0"})
+    world = World({**replica(), **access, "version": "0.9.0"})
     set_password(world, b"first")
     world.settle()
-    assert _version(world) == "0.8.0"
+    assert _version(world) == "0.9.0"
     world.move.fails = "keeps the pod"
-    world.bad_versions.add("0.9.0")  # The upgrade never completes.
+    world.bad_versions.add("0.10.0")  # The upgrade never completes.
     world.apply({**replica(promote=True), **access, "version": requested})
     run(world)
     assert "--promote" in template(world)["spec"]["containers"][0]["args"]
-    assert _version(world) == "0.9.0"
+    assert _version(world) == "0.10.0"
 
 
 @pytest.mark.slow
 def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     world = _on_old_members(cutover=True)
     before = template(world)
-    world.apply({**replica(cutover=True), "version": "0.8.1"})
+    world.apply({**replica(cutover=True), "version": "0.9.1"})
     run(world, passes=25)
-    assert world.status["version"] == "0.8.1" and template(world) == before
+    assert world.status["version"] == "0.9.1" and template(world) == before
 
 
 @pytest.mark.slow

@@ -63,7 +63,7 @@ def disk_being_deleted(replicas: int) -> World:
     world = settled(replicas)
     for claim in world.of(CLAIMS):
         world.end_claim(claim)
-    world.apply({**sample(replicas), "version": "0.8.1"})
+    world.apply({**sample(replicas), "version": "0.9.1"})
     return world
 
 
@@ -88,7 +88,7 @@ def rolled_back_too_far() -> World:
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None
     owner = Owner(Names("default", NAME), world.cluster["metadata"]["uid"], next(iter(world.clusters)))
-    old = stateful_set(replace(world.spec, version="0.9.0"), owner, 2)
+    old = stateful_set(replace(world.spec, version="0.10.0"), owner, 2)
     workload["metadata"]["annotations"].update(old["metadata"]["annotations"])
     workload["spec"]["template"] = old["spec"]["template"]
     world.end_pod(world.pod_of(2))

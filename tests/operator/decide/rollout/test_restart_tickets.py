@@ -20,7 +20,7 @@ from tests.support.operator.world import NAME, ViolationError, World, sample, se
 
 def decided(world: World) -> tuple[Executor, RestartMember]:
     """Returns the operator's first restart decision without executing it."""
-    world.apply({**world.cluster["spec"], "version": "0.9.1"})
+    world.apply({**world.cluster["spec"], "version": "0.10.1"})
 
     async def look() -> tuple[Executor, RestartMember] | None:
         executor = await world.observe()
@@ -123,7 +123,7 @@ def test_m11_a_disruption_budget_that_blocks_a_restart_is_respected_and_reported
 
     world = settled(3)
     loop = world.operator()
-    world.apply({**world.cluster["spec"], "version": "0.9.1"})
+    world.apply({**world.cluster["spec"], "version": "0.10.1"})
     with monkeypatch.context() as patched:
         patched.setattr(FakeKube, "evict", forbid)
         for _ in range(10):
@@ -136,7 +136,7 @@ def test_m11_a_disruption_budget_that_blocks_a_restart_is_respected_and_reported
 
 def test_m11_the_restart_event_reports_that_the_member_is_the_only_voter() -> None:
     world = settled(1)
-    world.apply({**sample(1), "version": "0.9.1"})
+    world.apply({**sample(1), "version": "0.10.1"})
     world.settle()
     told = [event["message"] for event in world.events if event["reason"] == "MemberRestarted"]
     assert len(told) == 1 and "only voter" in told[0]

@@ -18,7 +18,7 @@ from tests.support.operator.world import NAME, STATED_DEFAULTS, World, sample, s
 
 pytestmark = pytest.mark.slow
 
-CURRENT = {**sample(3), "version": "0.9.0"}
+CURRENT = {**sample(3), "version": "0.10.0"}
 FUTURE = {**sample(3), "version": "2.0.0"}
 """A release that adds a feature level."""
 
@@ -80,7 +80,7 @@ def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     assert world.status["oldestVersion"] == "0.5.0"
     world.apply(CURRENT)
     world.settle(loop)
-    assert set(pods(world).values()) == {"0.9.0"}
+    assert set(pods(world).values()) == {"0.10.0"}
     assert len(events(world, "GoingBack")) == 1
     world.apply(FUTURE)
     world.settle(loop)
@@ -114,7 +114,7 @@ def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
         world.apply(spec)
         world.settle(loop)
     assert world.condition("UpgradeFinal")["message"] == (
-        "No upgrade is waiting to be finalized. The cluster requires at least version 0.8.0"
+        "No upgrade is waiting to be finalized. The cluster requires at least version 0.9.0"
     )
     assert events(world, "UpgradeFinal") == []
 
@@ -147,7 +147,7 @@ def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None
 def test_l5_a_level_below_the_base_level_is_not_held_once_the_current_version_is_requested() -> None:
     """The upgraded members would stay unready under the old leader, so the rollout would never reach that leader."""
     held = {**sample(3), **STATED_DEFAULTS, "upgrade": {"finalizeAfter": "Never"}}
-    world = World({**held, "version": "0.8.0"})
+    world = World({**held, "version": "0.9.0"})
     loop = world.settle()
     (raft,) = world.clusters.values()
     raft.feature_level = BASE_LEVEL - 1
@@ -171,7 +171,7 @@ def test_the_upgrade_finalization_delay_is_parsed_into_seconds(upgrade: Object, 
 # --- too far back ---
 
 
-def assert_refused(world: World, oldest: str = "0.8.0") -> None:
+def assert_refused(world: World, oldest: str = "0.9.0") -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
     assert f"this cluster requires {oldest} or later" in stalled["message"]
@@ -191,8 +191,8 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     world.objects.pop((PODS.plural, f"{NAME}-2-0"))
     run_passes(world, loop, 80)
     assert world.status["readyReplicas"] == 5, "the rest of the spec is still applied"
-    assert set(pods(world).values()) == {"0.9.0"}
-    world.apply({**sample(5), "version": "0.9.0"})
+    assert set(pods(world).values()) == {"0.10.0"}
+    world.apply({**sample(5), "version": "0.10.0"})
     world.settle(loop)
     world.check_settled()
 
@@ -206,7 +206,7 @@ def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
     run_passes(world, loop)
     world.scale(3)
     run_passes(world, world.operator(), 60)
-    assert set(pods(world).values()) == {"0.9.0"}
+    assert set(pods(world).values()) == {"0.10.0"}
     assert_refused(world)
 
 
@@ -217,7 +217,7 @@ def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
     world.delete_cluster()
     world.settle()
     world.objects.pop(("raftkvclusters", NAME))
-    world.apply({**sample(3), "version": "0.9.0"})
+    world.apply({**sample(3), "version": "0.10.0"})
     run_passes(world, world.operator(), 60)
     assert set(pods(world).values()) == {"2.0.0"}
     assert world.status["readyReplicas"] == 3
@@ -227,12 +227,12 @@ def test_a_version_too_old_for_the_retained_disks_is_rejected() -> None:
 def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.10.0"})
-    while set(pods(world).values()) != {"0.9.0", "0.10.0"}:
+    world.apply({**sample(3), "version": "0.11.0"})
+    while set(pods(world).values()) != {"0.10.0", "0.11.0"}:
         world.step(loop)
     world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.1.0"})
     run_passes(world, loop)
-    assert sorted(pods(world).values()) == ["0.10.0", "0.9.0", "0.9.0"]
+    assert sorted(pods(world).values()) == ["0.11.0", "0.10.0", "0.10.0"]
     assert_refused(world)
 
 
@@ -257,32 +257,32 @@ def test_a_pre_release_version_is_rejected_only_if_older_than_the_running_versio
 def test_data_files_written_by_a_newer_release_stall_the_rollout_and_cause_no_member_replacement() -> None:
     world = settled(3)
     loop = world.operator()
-    world.apply({**sample(3), "version": "0.9.1"})
-    while version_of(world.pod_of(3)) != "0.9.1":
+    world.apply({**sample(3), "version": "0.10.1"})
+    while version_of(world.pod_of(3)) != "0.10.1":
         world.step(loop)
     claim = world.get(CLAIMS, f"data-{NAME}-3")
     assert claim is not None
-    words = "raftkv: manifest was written by release 0.10.0: start that one or newer"
+    words = "raftkv: manifest was written by release 0.11.0: start that one or newer"
     world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_NEWER, words)
     for _ in range(60):
         world.step(loop)
         world.now += timedelta(minutes=5)
     assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
     assert not any("condemned" in m or "missingSince" in m for m in world.status["members"])
-    assert sorted(pods(world).values()) == ["0.9.0", "0.9.0"], "the other members keep running"
+    assert sorted(pods(world).values()) == ["0.10.0", "0.10.0"], "the other members keep running"
     assert world.condition("Stalled")["reason"] == "WrittenByNewerRelease"
     assert words in world.condition("Stalled")["message"]
     assert any(words in told for told in events(world, "WrittenByNewerRelease"))
     world.refusals.clear()
-    world.apply({**sample(3), "version": "0.10.0"})
+    world.apply({**sample(3), "version": "0.11.0"})
     world.settle(loop)
     world.check_settled()
 
 
 # --- versions ---
 
-IN_ORDER = ["0.9.9", "0.10.0-0", "0.10.0-2", "0.10.0-10", "0.10.0-alpha", "0.10.0-alpha.1", "0.10.0-alpha.beta"]
-IN_ORDER += ["0.10.0-beta.2", "0.10.0-beta.11", "0.10.0-rc.1", "0.10.0", "0.10.1", "1.0.0"]
+IN_ORDER = ["0.10.9", "0.11.0-0", "0.11.0-2", "0.11.0-10", "0.11.0-alpha", "0.11.0-alpha.1", "0.11.0-alpha.beta"]
+IN_ORDER += ["0.11.0-beta.2", "0.11.0-beta.11", "0.11.0-rc.1", "0.11.0", "0.11.1", "1.0.0"]
 
 
 def test_versions_are_compared_by_their_precedence() -> None:
@@ -290,7 +290,7 @@ def test_versions_are_compared_by_their_precedence() -> None:
         for other in IN_ORDER[place + 1 :]:
             assert older(one, other) and not older(other, one)
         assert not older(one, one)
-    assert latest(["0.2.0", "0.10.0", "", "latest"]) == "0.10.0"
+    assert latest(["0.2.0", "0.11.0", "", "latest"]) == "0.11.0"
     assert latest([]) == ""
 
 
