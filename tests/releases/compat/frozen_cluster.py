@@ -1,7 +1,8 @@
 """Creates the whole cluster that `make freeze-release` saves, using the release's own commands.
 
 One file per release holds three members with every kind of state, a member that replicates them, and a plain snapshot
-and archive of them. `expected.json` has the state that the release itself reported. The passwords protect only this
+and archive of them. From 0.9.0 on, it also holds a cluster that was restored from that snapshot, and a promoted copy of
+the replica cluster. `expected.json` has the state that the release itself reported. The passwords protect only this
 generated data.
 """
 
@@ -9,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import tarfile
 import tempfile
@@ -36,7 +38,7 @@ _PEER_PORT = 12399
 """Members remember their peers' ports, so this port is fixed. It is outside the range of `free_ports`."""
 _CALL_SECONDS = 30.0
 _LEASE_SECONDS = 1_000_000
-_SAVED = ("expected.json", "password", "snapshot.db", "archive", "n?/data", "n?/ring", "replica/data")
+_SAVED = ("expected.json", "password", "snapshot.db", "archive", "*/data", "n?/ring")
 
 State = dict[str, Any]
 
@@ -183,6 +185,12 @@ def login_flags(directory: Path, prefix: str = "--") -> list[str]:
     return [f"{prefix}user=root", f"{prefix}password-file={directory / 'password'}"]
 
 
+def restore_flags(member: NodeProcess) -> list[str]:
+    """Returns the flags with which `raftkv snapshot restore` creates the only member of a cluster."""
+    peers = [f"--initial-cluster={member.name}={member.peer_url}", f"--initial-advertise-peer-urls={member.peer_url}"]
+    return [f"--name={member.name}", f"--data-dir={member.data_dir}", *peers]
+
+
 def follow_flags(source: NodeProcess, replica: NodeProcess) -> list[str]:
     """Returns the flags of `raftkv follow`."""
     directory = replica.folder.parent
@@ -229,7 +237,7 @@ class Freezer:
             root.call("Maintenance.Alarm", rpc_pb2.AlarmRequest(action="ACTIVATE", alarm="NOSPACE", memberID=member_id))
             expected = {"cluster": root.read((*DATA, "quotas", "members", "alarms")), "replica": replica}
             assert cluster.members[2].stop() == 0  # The others are killed, and must replay their logs.
-        return expected
+        return expected | {"restored": self.restore(), "promoted": self.promote()}
 
     def enable_auth(self, session: Session) -> None:
         session.call("Auth.UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password=PASSWORD))
@@ -268,6 +276,27 @@ class Freezer:
             state = Session(replica).read((*DATA, "replication"))
             assert replica.stop() == 0
         return state
+
+    def restore(self) -> State:
+        """Leaves a killed cluster that was restored with the default flags, and returns its state."""
+        member = NodeProcess("restored", self.directory / "restored", *free_ports(2))
+        subprocess.run(
+            [RAFTKV, "snapshot", "restore", self.directory / "snapshot.db", *restore_flags(member)], check=True
+        )
+        with one_member(member):
+            return self.write_and_read(member)
+
+    def promote(self) -> State:
+        """Leaves a killed copy of the replica cluster whose log has its promotion, and returns its state."""
+        shutil.copytree(self.directory / "replica", self.directory / "promoted")
+        with one_member(NodeProcess("replica", self.directory / "promoted", *free_ports(2))) as member:
+            flags = [f"--endpoints=http://{member.endpoint}", *login_flags(self.directory)]
+            subprocess.run([RAFTKV, "follow", "--promote", *flags], check=True)
+            return self.write_and_read(member)
+
+    def write_and_read(self, member: NodeProcess) -> State:
+        Session(member, "shop").call("KV.Put", rpc_pb2.PutRequest(key=b"shop/account", value=b"balance=999"))
+        return Session(member).read((*DATA, "replication"))
 
 
 def freeze(into: Path) -> None:

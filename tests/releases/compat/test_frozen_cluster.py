@@ -21,6 +21,7 @@ from tests.releases.compat.frozen_cluster import (
     State,
     follow_flags,
     one_member,
+    restore_flags,
     running,
     three_members,
     wait_for_copy,
@@ -36,6 +37,8 @@ pytestmark = pytest.mark.slow
 
 AFTER_THE_FIRST = list(RELEASES)[1:]
 """0.1.0 had no backups, replica clusters, leases, users or alarms."""
+SINCE_RAISED_REVISIONS = list(RELEASES)[list(RELEASES).index("0.9.0") :]
+"""The releases whose restores and promotions raise the revision by default."""
 PUT = rpc_pb2.PutRequest(key=b"shop/new", value=b"written by this release")
 
 
@@ -109,12 +112,23 @@ def test_a_stopped_cluster_starts_with_all_its_state_and_keeps_it_in_the_current
 def test_a_plain_backup_restores_keys_leases_users_and_quotas(release, name, tmp_path):
     state = unpacked(release, tmp_path)["cluster"]
     expected = {kind: state[kind] for kind in (*DATA, "quotas") if kind in state}
-    member = NodeProcess("restored", tmp_path / "restored", *free_ports(2))
-    place = [f"--name={member.name}", f"--data-dir={member.data_dir}", "--bump-revision=0"]
-    peers = [f"--initial-cluster={member.name}={member.peer_url}", f"--initial-advertise-peer-urls={member.peer_url}"]
-    assert cli.main(["snapshot", "restore", str(tmp_path / name), *place, *peers]) == 0
+    member = NodeProcess("restored", tmp_path / "from-backup", *free_ports(2))
+    assert cli.main(["snapshot", "restore", str(tmp_path / name), "--bump-revision=0", *restore_flags(member)]) == 0
     with one_member(member):
         assert Session(member).read(expected) == expected
+
+
+@pytest.mark.parametrize(("kind", "name"), [("restored", "restored"), ("promoted", "replica")])
+@pytest.mark.parametrize("release", SINCE_RAISED_REVISIONS)
+def test_a_restored_or_promoted_cluster_keeps_its_raised_revision(release, kind, name, tmp_path):
+    frozen = unpacked(release, tmp_path)
+    expected, earlier = frozen[kind], frozen["cluster"]["revision"]
+    assert expected["revision"] > earlier + 10**12
+    with one_member(NodeProcess(name, tmp_path / kind, *free_ports(2))) as member:
+        assert Session(member).read(expected) == expected
+        with pytest.raises(grpc.RpcError, match="required revision has been compacted"):
+            Session(member).call("KV.Range", rpc_pb2.RangeRequest(key=b"shop/account", revision=earlier))
+        assert Session(member, "shop").call("KV.Put", PUT).header.revision == expected["revision"] + 1
 
 
 def test_d21_the_checksum_migration_never_certifies_old_damage(tmp_path):
