@@ -29,7 +29,7 @@ RUN if [ -n "$DEBIAN_MIRROR" ]; then \
 
 FROM python AS tools
 RUN apt-get update \
- && apt-get install --yes --no-install-recommends gcc libc6-dev libssl-dev patch pkg-config python3-dev python3-venv \
+ && apt-get install --yes --no-install-recommends gcc libc6-dev libssl-dev pkg-config python3-dev python3-venv \
  && rm -rf /var/lib/apt/lists/*
 COPY --from=rust /usr/local/rustup/toolchains/* /opt/rust/
 ENV PATH=/opt/rust/bin:$PATH

@@ -38,19 +38,9 @@ def test_the_check_passes_silently_if_all_prerequisites_are_installed():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("minor", "is_required"), [(14, False), (15, True)])
-def test_patch_is_required_only_where_lmdb_is_built_from_source(replace_binary, minor, is_required):
-    replace_binary("patch", "exit 127")
-    replace_binary("other-python", f'exec "{sys.executable}" -c "import sys; sys.version_info = (3, {minor})\n$2"')
-    lacking = check("other-python")[1].partition("\n")[0]
-    assert ("patch" in lacking) is is_required
-
-
-@pytest.mark.slow
 @pytest.mark.parametrize("minor", [10, 11, 15, 16])
 def test_make_accepts_the_versions_of_python_that_the_package_declares(replace_binary, minor):
     declared = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
-    replace_binary("patch", "exit 0")
     pretend = f"import sys, sysconfig; sysconfig.get_paths(); sys.version_info = (3, {minor})"
     replace_binary("other-python", f'exec "{sys.executable}" -c "{pretend}\n$2"')
     code, message = check("other-python")
@@ -74,7 +64,7 @@ def test_macos_is_refused(replace_binary):
 @pytest.mark.parametrize(
     ("os_release", "remedy"),
     [
-        ("ID=debian", "libssl-dev patch pkg-config python3-dev"),
+        ("ID=debian", "libssl-dev pkg-config python3-dev"),
         ('ID=ubuntu\nVERSION_ID="22.04"\nID_LIKE=debian', "python3.11-venv"),
         ("ID=fedora", "pkgconf-pkg-config python3-devel"),
         ('ID=rocky\nID_LIKE="rhel centos fedora"', "python3.12-devel"),

@@ -30,21 +30,17 @@ sys.exit(sys.version_info < (3, 11) or not os.path.exists(sysconfig.get_path("in
 compiles() { echo '#include <stdio.h>' | cc -E -; }
 require "a C compiler" compiles
 require "pkg-config with the OpenSSL 3 headers" pkg-config --atleast-version=3 openssl
-# The pinned lmdb has no wheel for these versions, and its build runs patch.
-if "$python" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; then
-  require patch patch --version
-fi
 [ -n "$missing" ] || exit 0
 
 [ ! -r "$os_release" ] || . "$os_release"
-apt="apt-get update && sudo apt-get install gcc libc6-dev libssl-dev patch pkg-config"
+apt="apt-get update && sudo apt-get install gcc libc6-dev libssl-dev pkg-config"
 case "$ID-$VERSION_ID $ID_LIKE" in
   ubuntu-22.04*) install="$apt python3.11-dev python3.11-venv" ;;
   *debian* | *ubuntu*) install="$apt python3-dev python3-venv" ;;
-  fedora-*) install="dnf install gcc openssl-devel patch pkgconf-pkg-config python3-devel" ;;
-  *rhel* | *fedora*) install="dnf install gcc openssl-devel patch pkgconf-pkg-config python3.12-devel" ;;
-  *suse*) install="zypper install gcc libopenssl-3-devel patch pkg-config python313-devel" ;;
-  *arch*) install="pacman -S --needed gcc openssl patch pkgconf python" ;;
+  fedora-*) install="dnf install gcc openssl-devel pkgconf-pkg-config python3-devel" ;;
+  *rhel* | *fedora*) install="dnf install gcc openssl-devel pkgconf-pkg-config python3.12-devel" ;;
+  *suse*) install="zypper install gcc libopenssl-3-devel pkg-config python313-devel" ;;
+  *arch*) install="pacman -S --needed gcc openssl pkgconf python" ;;
   *) install= ;;
 esac
 {
