@@ -175,6 +175,16 @@ def test_the_summary_counts_skipped_tests_by_reason(tmp_path, capfd):
     assert (reason.strip(), row.split()[-1]) == ("2 skipped: no Docker", "2")
 
 
+@pytest.mark.slow
+def test_the_summary_names_each_retried_test_with_its_first_error(tmp_path, capfd):
+    lists = {"RETRY_LIST": str(tmp_path / "retries"), "FAILURE_LIST": str(tmp_path / "failures")}
+    run(tmp_path, FAILS_ONCE.format(error="AssertionError"), TIMING_FILE, CI="true", **lists)
+    assert suites.run({"sources": ["sh", "-c", f'cat {tmp_path}/retries >>"$RETRY_LIST"']}) == 0
+    line = capfd.readouterr().out.splitlines()[-4]
+    assert line.startswith(f"sources: RETRIED {TIMING_FILE}::") and line.endswith("AssertionError: first attempt")
+    assert not (tmp_path / "failures").exists()
+
+
 def test_a_resumed_run_skips_the_suites_that_passed_on_this_commit(tmp_path, capfd):
     ran = tmp_path / "ran"
     commands = {name: ["sh", "-c", f"echo {name} >>{ran}; [ {name} != bad ]"] for name in ("good", "bad", "last")}

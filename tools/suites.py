@@ -95,12 +95,13 @@ SUITES = (
 
 @dataclass(frozen=True)
 class Outcome:
-    """A suite's row in the summary table, and one line for each of its failed and skipped tests."""
+    """A suite's row in the summary table, and one line for each of its failed, skipped and retried tests."""
 
     result: str
     seconds: float = 0.0
     failures: tuple[str, ...] = ()
     skip_reasons: tuple[str, ...] = ()
+    retries: tuple[str, ...] = ()
 
 
 def markdown() -> str:
@@ -124,20 +125,23 @@ def _run_suite(command: list[str], log: Path | None) -> Outcome:
     """Runs a suite. Its output goes to `log`, or to this process's output if `log` is None.
 
     make cannot pass on a script's exit code, so a rule that lacks a prerequisite writes to the file `SKIP_NOTE`.
-    `tests/support/run_policy.py` writes the failed tests to `FAILURE_LIST` and the reasons for skips to `SKIP_LIST`.
+    `tests/support/run_policy.py` writes the failed tests to `FAILURE_LIST`, the reasons for skips to `SKIP_LIST`,
+    and the retried tests to `RETRY_LIST`.
     """
     started = time.monotonic()
     with (
         tempfile.NamedTemporaryFile("r") as note,
         tempfile.NamedTemporaryFile("r") as failures,
         tempfile.NamedTemporaryFile("r") as skips,
+        tempfile.NamedTemporaryFile("r") as retries,
         log.open("w") if log else nullcontext() as output,
     ):
-        environment = os.environ | {"SKIP_NOTE": note.name, "FAILURE_LIST": failures.name, "SKIP_LIST": skips.name}
+        lists = {"FAILURE_LIST": failures, "SKIP_LIST": skips, "RETRY_LIST": retries}
+        environment = os.environ | {"SKIP_NOTE": note.name} | {name: file.name for name, file in lists.items()}
         done = subprocess.run(command, cwd=ROOT, env=environment, stdout=output, stderr=output, check=False)
         seconds = time.monotonic() - started
         result = "FAILED" if done.returncode else "skipped" if note.read() else "passed"
-        return Outcome(result, seconds, tuple(failures.read().splitlines()), tuple(skips.read().splitlines()))
+        return Outcome(result, seconds, *(tuple(file.read().splitlines()) for file in lists.values()))
 
 
 def _print_failures(failures: dict[str, tuple[str, ...]]) -> None:
@@ -201,12 +205,15 @@ def run(
 
 
 def _summarize(outcomes: dict[str, Outcome], seconds: float) -> int:
-    """Prints the reasons for skips, the failed tests and the table. Returns 1 if any suite failed."""
+    """Prints the reasons for skips, the retried and the failed tests, and the table. Returns 1 if any suite failed."""
     failed = any(outcome.result == "FAILED" for outcome in outcomes.values())
     skips = tuple(reason for outcome in outcomes.values() for reason in outcome.skip_reasons)
     print()
     for reason, count in Counter(skips).most_common():
         print(f"{count:>5} skipped: {reason}")
+    for name, outcome in outcomes.items():
+        for line in outcome.retries:
+            print(f"{name}: RETRIED {line[:MAX_FAILURE_CHARACTERS]}")
     _print_failures({name: outcome.failures for name, outcome in outcomes.items() if outcome.failures})
     print(f"{'suite':<15}{'result':<8}{'time':>7}{'skipped tests':>15}")
     total = Outcome("FAILED" if failed else "passed", seconds, skip_reasons=skips)

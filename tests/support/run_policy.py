@@ -5,8 +5,8 @@
 - With `CI=true` or on GitHub's runners, the tests that `levels.py` marks `timing` are retried once. No other test is
   ever retried.
 - A test or fixture that raises `PackageUnavailable` is skipped.
-- Each failure adds a line to the file `FAILURE_LIST`, and each skip to `SKIP_LIST`. `tools/suites.py` prints them.
-  If a worker crashes, the line has the signal and the innermost frames.
+- Each failure adds a line to the file `FAILURE_LIST`, each retry to `RETRY_LIST`, and each skip to `SKIP_LIST`.
+  `tools/suites.py` prints them. If a worker crashes, the line has the signal and the innermost frames.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import re
 import tempfile
 from collections.abc import Generator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -54,9 +55,11 @@ class FailureList:
     """A plugin that appends the ID, the error and the error's location of each failed test to a file."""
 
     path: Path
+    outcome: str = "failed"
+    """The outcome of the listed attempts. A failed attempt that is retried has the outcome `rerun`."""
 
     def pytest_runtest_logreport(self, report: pytest.TestReport | pytest.CollectReport) -> None:
-        if not report.failed:
+        if report.outcome != self.outcome:
             return
         crash = getattr(report.longrepr, "reprcrash", None)
         # Without a crash entry, as for a failed import, the error is at the end of the text.
@@ -85,7 +88,8 @@ class SkipList:
 def pytest_configure(config: pytest.Config) -> None:
     # Child processes must not inherit the variables. xdist's workers already report to this process, and some tests
     # run pytest on samples that are meant to fail.
-    for variable, plugin in (("FAILURE_LIST", FailureList), ("SKIP_LIST", SkipList)):
+    plugins = {"FAILURE_LIST": FailureList, "RETRY_LIST": partial(FailureList, outcome="rerun"), "SKIP_LIST": SkipList}
+    for variable, plugin in plugins.items():
         if path := os.environ.pop(variable, ""):
             config.pluginmanager.register(plugin(Path(path)))
 
