@@ -17,7 +17,6 @@ import pytest
 from raftkv_node.api import methods
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.lifecycle.readiness import READY_LINE
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.services.unary import handler_name
 
@@ -367,8 +366,6 @@ def test_an_entry_that_stops_all_members_is_named_and_the_state_before_it_is_sal
 
     with faulty(tmp_path, [target], "disk", size=2) as members:
         one = next(other for other in members if other.leads())
-        # Until then, the member's own command that publishes its URLs could share the entry.
-        wait_until("readiness", lambda: READY_LINE in one.log_text())
         one.metadata = users.enable(one).metadata
         (response,) = one.responses(Method.PUT, **KEY, value=b"before")
         for other in members:

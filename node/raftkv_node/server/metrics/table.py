@@ -176,6 +176,7 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _counter(
             "raftkv_leader_moves_failed_total", "Leadership transfers for `consensus.leaderPreference` that failed."
         ),
+        _gauge("raftkv_urls_published", "1 once the member list has this member's current name and client URLs."),
         _gauge("raftkv_feature_level", "The [feature level](../internals/releases.md) of the cluster."),
         _gauge("raftkv_highest_feature_level", "The highest feature level that this member's release supports."),
     ),

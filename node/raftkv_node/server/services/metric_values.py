@@ -226,6 +226,7 @@ def _consensus(values: Values, member: Member) -> None:
             "raftkv_term": float(raft.term),
             "raftkv_reads_waiting": float(member.reads.waiting),
             "raftkv_configuration_index": float(raft.configuration_index),
+            "raftkv_urls_published": float(member.is_published),
             "raftkv_feature_level": float(member.feature_level),
         }
     )
