@@ -342,7 +342,7 @@ class KeepAlives(ClientStreams[_Stream]):
 
         if len(message) % 8:
             call.error(MALFORMED_REQUEST)
-        elif call.user and int(call.user) < self._auth_revision:  # Releases before 0.9.0 send no revision.
+        elif int(call.user) < self._auth_revision:
             call.error(AUTH_OLD_REVISION)
         else:
             self._lessor.renew(unpack_numbers(message), now, guarded(self._workers, call, renewed))

@@ -28,10 +28,11 @@ from raftkv_node.server.membership.feature_levels import FeatureLevels
 from raftkv_node.server.peers import admission, hello
 FeatureLevels.tick = FeatureLevels.check = lambda self, now: None
 member.BASE_LEVEL, hello.OLDEST_PEER, admission.RAFTKV_VERSION = 0, (0, 0), sys.argv.pop(1)
+member.FEATURE_LEVEL = admission.FEATURE_LEVEL = 4
 from raftkv_node.cli import main
 sys.exit(main())
 """
-"""Reports another release, accepts every peer, and serves at level 0 without raising it."""
+"""Reports another release and its level, accepts every peer, and serves at level 0 without raising it."""
 
 
 class Member(NodeProcess):
@@ -69,15 +70,16 @@ def levels(cluster: Cluster) -> set[float]:
 
 
 @pytest.mark.parametrize("old", [PREVIOUS], indirect=True)
-def test_l5_a_member_proposes_nothing_below_the_base_level_and_raises_the_level_as_leader(old: Cluster) -> None:
+def test_l5_a_member_rejects_writes_below_the_base_level_and_raises_the_level_as_leader(old: Cluster) -> None:
     leader = old.leader()
     upgraded = next(one for one in old.members if one is not leader)
     upgraded.restart()
     wait_until("the reason", lambda: LEVEL_TOO_LOW in upgraded.get("/readyz?verbose")[1])
     assert "UPGRADE NOT FINALIZED" in upgraded.get("/health")[1]
-    with channel(upgraded.endpoint) as connection, pytest.raises(grpc.RpcError, match="request timed out"):
+    with channel(upgraded.endpoint) as connection, pytest.raises(grpc.RpcError, match=LEVEL_TOO_LOW):
         rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"key", value=b"early"), timeout=30)
     assert (get(upgraded, b"key"), levels(old)) == (b"old", {0})
+    wait_until("the logged reason", lambda: upgraded.log_text().count(LEVEL_TOO_LOW) == 1)
 
     with channel(upgraded.endpoint) as connection:
         status = rpc_pb2_grpc.MaintenanceStub(connection).Status(rpc_pb2.StatusRequest(), timeout=10)
