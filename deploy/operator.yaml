@@ -8,8 +8,7 @@ metadata:
 spec:
   # The pod that holds the Lease is active. The other takes over when that pod exits or stops renewing the Lease.
   replicas: 2
-  # Recreate would wait forever for a pod on a dead host. Both limits are set, because a server-side apply that returns
-  # to Recreate fails unless it owns them.
+  # Recreate would wait forever for a pod on a dead host.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 50%}

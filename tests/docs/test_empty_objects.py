@@ -4,7 +4,6 @@ import re
 
 import pytest
 import yaml
-from raftkv_operator.api.options import RELEASE
 from raftkv_operator.api.types import ClusterSpec
 
 from tests.support.empty_objects import documented_forms
@@ -27,13 +26,8 @@ def test_the_table_has_every_field_that_must_not_be_deleted_in_place_of_being_em
     optional = [
         name for name, field in CLUSTER["properties"].items() if "properties" in field and "required" not in field
     ]
-    significant = {
-        name
-        for name in optional
-        for version in ("0.8.0", RELEASE)  # An unset `tls` means no TLS before 0.9.0.
-        if _parsed(version=version, **{name: {}}) != _parsed(version=version)
-    }
-    assert significant | {"archive"} == FORMS.keys()
+    significant = {name for name in optional if _parsed(**{name: {}}) != _parsed()}
+    assert significant | {"archive", "tls"} == FORMS.keys()
 
 
 def test_the_table_has_every_empty_object_that_the_manual_advises():

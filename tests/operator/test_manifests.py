@@ -15,13 +15,12 @@ import pytest
 import yaml
 from raftkv_node.adr import errors as log_errors
 from raftkv_node.backup import newest
-from raftkv_node.config.loading import parse_arguments
 from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor
 from raftkv_operator.api import constants, location
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.template import Template
-from raftkv_operator.api.tls import Stage
+from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, milliseconds
 from raftkv_operator.clients import kube
 from raftkv_operator.observe.object_views import PodView, StatefulSetView
@@ -196,7 +195,7 @@ def test_sample_manifests_pass_crd_validation(path: Path) -> None:
 def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
     defaulted = _defaulted(SCHEMA["properties"]["spec"], {"replicas": 3})
     assert ClusterSpec.parse(defaulted) == ClusterSpec.parse({"replicas": 3})
-    no_access = {"auth": None, "tls": None, "stage": Stage(), "unstated_access": frozenset()}
+    no_access = {"auth": None, "unstated_access": frozenset()}
     assert replace(ClusterSpec.parse(defaulted), **no_access) == ClusterSpec(replicas=3)
 
 
@@ -303,11 +302,8 @@ def test_the_member_pod_has_the_expected_volumes_flags_and_image() -> None:
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "fd00::1"])
 def test_the_member_parses_the_generated_command_line(address: str) -> None:
-    from raftkv_node.config.loading import parse_arguments
-
     for spec in (ClusterSpec(), ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")):
-        words = [w.replace("$(POD_IP)", address) for w in member_objects.arguments(spec, OWNER.names, 3)]
-        config = parse_arguments(words[1:], {})
+        config = member_config(spec, address)
         listeners = config.listen_client_urls + config.listen_peer_urls + config.listen_metrics_urls
         on_loopback = {("127.0.0.1", 2379), ("127.0.0.1", 2381)}
         on_pod = {(address, 2379), (address, 2380), (address, 2381)}
@@ -317,20 +313,13 @@ def test_the_member_parses_the_generated_command_line(address: str) -> None:
         assert config.peer_url == "http://demo-3-0.demo-peers.default.svc:2380"
 
 
-@pytest.mark.parametrize("peers", ["Both", "Required"])
 @pytest.mark.parametrize("clients", ["Both", "Required"])
-def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, clients: Any) -> None:
-    spec = ClusterSpec(stage=Stage(peers, clients, client_cert_auth=True))
-    for file in ("tls.crt", "tls.key", "ca.crt"):
-        (tmp_path / file).touch()
-    (container,) = member_objects.stateful_set(spec, OWNER, 1)["spec"]["template"]["spec"]["containers"]
-    environment = {e["name"]: e["value"].replace(constants.TLS_DIR, str(tmp_path)) for e in container["env"][3:]}
-    words = [word.replace("$(POD_IP)", "10.0.0.1") for word in container["args"]]
-    config = parse_arguments(words[1:], environment)
-    assert (config.peer_tls, config.client_tls, config.metrics_tls) == (peers.lower(), clients.lower(), "both")
+def test_tls_settings_reach_the_member_config(clients: Any) -> None:
+    config = member_config(ClusterSpec(tls=Tls(clients, client_cert_auth=True)))
+    assert (config.peer_tls, config.client_tls, config.metrics_tls) == ("required", clients.lower(), "both")
     assert config.peer_client_cert_auth and config.client_cert_auth
     assert config.listen_client_urls[0].tls == config.advertise_client_urls[0].tls == (clients == "Required")
-    assert config.listen_peer_urls[0].tls == (peers == "Required"), "a member without TLS modes must not use plaintext"
+    assert config.listen_peer_urls[0].tls
 
 
 @pytest.mark.parametrize(
@@ -339,13 +328,9 @@ def test_tls_settings_reach_the_member_config(tmp_path: Path, peers: Any, client
 def test_the_size_for_draining_the_log_buffer_to_disk_is_passed_from_the_spec_to_the_member(
     drain: dict[str, Any], wished: int
 ) -> None:
-    from raftkv_node.config.loading import parse_arguments
-
     given = {"replicas": 3, "logBuffer": {**PMEM, "drain": drain}}
     for spec in (given, _defaulted(SCHEMA["properties"]["spec"], deepcopy(given))):
-        words = member_objects.arguments(replace(ClusterSpec.parse(spec), stage=Stage()), OWNER.names, 3)
-        config = parse_arguments([word.replace("$(POD_IP)", "10.0.0.1") for word in words[1:]], {})
-        assert config.adr_drain_size == wished
+        assert member_config(ClusterSpec.parse(spec)).adr_drain_size == wished
 
 
 def test_the_backend_quota_reaches_the_member_config() -> None:
@@ -429,19 +414,18 @@ def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> Non
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
-def test_a_malformed_pod_settings_annotation_restarts_no_member_without_tls(text: str) -> None:
+def test_a_malformed_pod_settings_annotation_restarts_the_member_so_that_its_tls_modes_are_known_again(
+    text: str,
+) -> None:
     made = _template(version="0.9.0")
     spoiled = Template.read({**made.annotations(), constants.ANNOTATION_SETTINGS: text})
     assert spoiled.settings == {}
-    assert not made.outdates(spoiled)
+    assert made.outdates(spoiled) and not spoiled.has_earlier_peer_tls
 
 
 def test_compaction_settings_reach_the_member_config() -> None:
     for mode, retention, kept in (("Periodic", "1h", (3600, 0)), ("Revision", "1000", (0, 1000))):
-        spec = ClusterSpec(compaction_mode=mode, compaction_retention=retention)
-        (container,) = member_objects.stateful_set(spec, OWNER, 1)["spec"]["template"]["spec"]["containers"]
-        variables = {one["name"]: one["value"] for one in container["env"] if "value" in one}
-        config = parse_arguments([], variables)
+        config = member_config(ClusterSpec(compaction_mode=mode, compaction_retention=retention))
         assert (config.compaction_seconds, config.compaction_revisions) == kept
 
 

@@ -7,8 +7,7 @@ metadata:
     {{- include "raftkv-operator.labels" . | nindent 4 }}
 spec:
   replicas: {{ include "raftkv-operator.replicas" . }}
-  # Recreate would wait forever for a pod on a dead host. Both limits are set, because a server-side apply that returns
-  # to Recreate fails unless it owns them.
+  # Recreate would wait forever for a pod on a dead host.
   strategy:
     type: RollingUpdate
     rollingUpdate: {maxSurge: 1, maxUnavailable: 50%}

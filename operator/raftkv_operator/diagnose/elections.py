@@ -25,7 +25,7 @@ def reported_obstacle(observed: Observed) -> Finding | None:
 
 
 def unexplained_failure(observed: Observed) -> Finding | None:
-    """Finds a majority that is able to vote, and reports no fault. Releases before 0.7.0 report no dial errors."""
+    """Finds a majority that is able to vote, and reports no fault."""
     able = [number for number in _intact_members(observed) if not observed.nodes[number].withholds_vote]
     if not _is_majority(observed, able):
         return None

@@ -247,7 +247,7 @@ def salvage_manifest() -> argparse.ArgumentParser:
     parser.add_argument("member", metavar="MEMBER", help="name or number of a member, such as demo-2 or 2")
     parser.add_argument("--size", default="10Gi", help="size of the claim, at least twice the data (default: 10Gi)")
     parser.add_argument("--storage-class", metavar="NAME", help="class of the claim (default: the default class)")
-    parser.add_argument("--image", help="image of release 0.5.0 or later (default: the member's image)")
+    parser.add_argument("--image", help="image that runs the command (default: the member's image)")
     parser.add_argument(
         "--without-log-buffer",
         action="store_true",

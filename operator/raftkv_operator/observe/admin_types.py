@@ -117,7 +117,7 @@ class Dispute:
 
 @dataclass(frozen=True, slots=True)
 class Integrity:
-    """A member's report on its stored data (``raftkv.admin.v1.Integrity``). Releases before 0.4.0 report nothing."""
+    """A member's report on its stored data (``raftkv.admin.v1.Integrity``)."""
 
     damage: str = ""
     repair_error: str = ""
@@ -129,7 +129,7 @@ class Integrity:
     verified_ids: frozenset[int] = frozenset()
     """On the leader, the undamaged members that had its digest in the last comparison."""
     cannot_restart: str = ""
-    """Why the running member could not start again. Releases before 0.5.0 do not report it."""
+    """Why the running member could not start again."""
     missing_files: str = ""
     """The files that were deleted under the member, and that it has not saved again yet."""
 
@@ -163,12 +163,11 @@ class NodeView:
     alarms: frozenset[tuple[str, int]] = frozenset()
     """The active alarms that the member knows of, as (alarm name, ID of the affected member)."""
     oldest_release: str = ""
-    """The oldest release that can still start in the cluster, according to the member's log. 0.1.0 does not report
-    it."""
+    """The oldest release that can still start in the cluster, according to the member's log."""
     defragmentation: DefragmentationState | None = None
-    """None if the member's release cannot defragment."""
+    """None until the node is a member."""
     may_have_clients: bool = False
-    """Whether the member's removal could now fail requests (M20). Releases before 0.7.0 report False."""
+    """Whether the member's removal could now fail requests (M20)."""
     integrity: Integrity = Integrity()
     log_buffer_risk: str = ""
     """Why a power loss can damage acknowledged records in the log buffer (D18). Empty if it cannot."""
@@ -176,8 +175,7 @@ class NodeView:
     paused_for_space: bool = False
     """Whether the member accepts no log entries for lack of space. It implies ``volume_full``."""
     dial_errors: tuple[tuple[int, str], ...] = ()
-    """The IDs of the members to which this member cannot connect, each with the error. Releases before 0.7.0 report
-    neither this field nor the following ones."""
+    """The IDs of the members to which this member cannot connect, each with the error."""
     blocked_by_disk: bool = False
     commits_stalled: bool = False
     """Whether the member's writes wait for a stalled disk, which may be another member's."""
@@ -227,8 +225,7 @@ class Configuration:
     settings: Settings
     feature_level: int = 0
     next_feature_level: int = 0
-    """The feature level that the cluster will move to. 0 if the leader supports no higher level or runs release
-    0.1.0."""
+    """The feature level that the cluster will move to. 0 if the leader supports no higher level."""
     level_waits_for: str = ""
     """Why the cluster has not reached ``next_feature_level`` yet, in one sentence."""
     level_rises_in_seconds: int = 0

@@ -41,7 +41,7 @@ def _restart_risk(observed: Observed, number: int, before: MemberStatus) -> str:
         return before.get("cannotRestart", "") if still_runs else ""
     if number not in observed.nodes:
         return one_line(report.missing_files)  # a member in repair mode can lose only the files that it holds open
-    return one_line(report.missing_files or report.cannot_restart or report.damage)  # 0.4.0 reports only ``damage``
+    return one_line(report.missing_files or report.cannot_restart)
 
 
 def _disk_problem(

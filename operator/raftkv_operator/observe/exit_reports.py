@@ -16,7 +16,7 @@ _POSITION_NOTE: Final = re.compile(r" \(its disk has entry [^)]*\)")
 _NO_SPACE: Final = re.compile(
     r"No space left on device|Disk quota exceeded|there is no space for|has \d{1,6} bytes free"
 )
-"""LMDB reports a short write as an I/O error, so release 0.4.0 adds the free space to that message."""
+"""LMDB reports a short write as an I/O error, so the member adds the free space to that message."""
 _DAMAGED_BUFFER: Final = re.compile(r"the (log buffer|ring) \S+ is damaged")
 _COPIED_DISK: Final = re.compile(r"the data (directory|folder) belongs to cluster ")
 

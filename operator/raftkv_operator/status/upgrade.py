@@ -12,10 +12,10 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.conditions import find_condition
 from raftkv_operator.api.crd_status import ClusterStatus, ConditionStatus
-from raftkv_operator.api.supported import required_version
+from raftkv_operator.api.supported import UNFINISHED_UPGRADE, required_version
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
-from raftkv_operator.api.wording import count
+from raftkv_operator.api.wording import count, sentence
 from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.object_views import PodView
 from raftkv_operator.observe.state import Observed
@@ -29,6 +29,8 @@ MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Roll
 
 def updated(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
+    if observed.is_between_security_models:
+        return Condition(UPDATED, "False", constants.REASON_TOO_OLD, sentence(UNFINISHED_UPGRADE))
     if too_old := observed.unsupported_version or observed.rejected.version:
         required = required_version(observed.oldest_version)
         text = f"Version {too_old} is too old for this cluster, which requires at least version {required}"
@@ -101,10 +103,8 @@ def final(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> C
         text = f"No upgrade is waiting to be finalized. {requirement(observed.oldest_version)}"
         return Condition(FINAL, "True", "Final", text if observed.oldest_version else "")
     held = spec is not None and not spec.finalize_after_seconds
-    why = (
-        _with_member_names(conf.level_waits_for, conf, observed)
-        or "the leader runs an older release that cannot finalize it"
-    )
+    # A leader of the previous release knows no higher level, and so reports no obstacle.
+    why = _with_member_names(conf.level_waits_for, conf, observed) or "the leader is not upgraded yet"
     text = f"The upgrade is not finalized, so a rollback is still possible: {why}"
     if conf.level_rises_in_seconds:
         text += f". The period ends in {_whole_hours(conf.level_rises_in_seconds)}"

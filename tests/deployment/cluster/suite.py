@@ -51,7 +51,6 @@ PLAYGROUND_ONLY = {
     "test_load.py": "tests the writer, not a cluster",
     "test_namespaced_operator.py": "installs its own operator on a playground",
     "test_operator_releases.py": "runs operators as local processes",
-    "test_operator_strategy.py": "needs no kubelet",
     "test_control_plane_failures.py": "suspends the playground's operator and API server",
     "test_playground_page.py": "tests the playground's web page",
     "test_private_registry.py": "uses the playground's simulated registry",

@@ -277,7 +277,7 @@ def test_helm_4_keeps_auth_when_the_last_user_or_role_is_removed(served: ApiServ
     declared = {"users": [{"name": "shop"}], "roles": [{"name": "shop"}]}
     for before, after in ((declared, {"users": []}), ({"enabled": True, **declared}, {"users": [], "roles": []})):
         apply(auth=before)
-        assert Auth.parse({"auth": apply(auth=after)}, RELEASE) == Auth.parse({"auth": {}}, RELEASE)
+        assert Auth.parse({"auth": apply(auth=after)}) == Auth.parse({"auth": {}})
     assert apply(auth={"enabled": False, "users": []})["enabled"] is False
     with pytest.raises(RenderError, match="auth cannot be removed"):
         apply()

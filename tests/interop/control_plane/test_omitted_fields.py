@@ -133,7 +133,6 @@ def test_naming_the_version_of_an_unpinned_cluster_is_checked_against_its_record
     assert api.call("PATCH", f"{clusters}/unpinned/status", {"status": {"identity": identity}})[0] == 200
     assert refusal(replicas=5) == refusal(version="0.9.0") == ""
     assert crd_messages.MESSAGE_DIGEST in refusal(version="0.9.1")
-    assert crd_messages.MESSAGE_ACCESS_NOT_STATED in refusal(version="0.8.0", image=None)
 
 
 @pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")

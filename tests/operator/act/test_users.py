@@ -14,6 +14,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_operator.act.users import run_step
 from raftkv_operator.api.auth import Auth, Permission, Step
+from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
 from raftkv_operator.compare.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReader
@@ -35,7 +36,7 @@ SHOP: Object = {
 
 
 def declared(group: Object) -> Auth:
-    found = Auth.parse({"auth": group}, "0.10.0")
+    found = Auth.parse({"auth": group})
     assert found is not None
     return found
 
@@ -79,7 +80,7 @@ def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(
         members = channels.for_cluster("admin")
         try:
             for _ in range(40):
-                await keeper.observe(declared(group), OWNER, members, address, by_tls=False)
+                await keeper.observe(declared(group), OWNER, members, address, tls=Tls())
                 if not keeper.found.due:
                     return
                 said.append(keeper.found.due[0].kind)
@@ -195,7 +196,7 @@ def test_a_manually_changed_password_is_reset() -> None:
     wish = declared({"users": [{"name": name} for name in names]})
 
     def due(owner: Owner = OWNER) -> list[Step]:
-        asyncio.run(keeper.observe(wish, owner, members, "", by_tls=False))
+        asyncio.run(keeper.observe(wish, owner, members, "", tls=Tls()))
         return list(keeper.found.due)
 
     while found := due():
@@ -222,7 +223,7 @@ def test_a_missing_root_password_secret_is_reported() -> None:
     keeper = UserReader(world.kube)
     group = {"rootPasswordSecretName": "missing"}
     members = Channels().for_cluster("")
-    asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
+    asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", tls=Tls()))
     assert "Secret missing, whose key 'password' must hold the password of user root" in keeper.found.problem
 
 
@@ -234,7 +235,7 @@ def test_an_unavailable_member_or_api_server_is_reported_and_resets_no_password(
     reader = UserReader(kube)
 
     def due() -> tuple[Step, ...]:
-        asyncio.run(reader.observe(declared(SHOP), OWNER, members, "", by_tls=False))
+        asyncio.run(reader.observe(declared(SHOP), OWNER, members, "", tls=Tls()))
         return reader.found.due
 
     while found := due():

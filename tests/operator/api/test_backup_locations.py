@@ -123,6 +123,6 @@ def test_backup_clients_use_tls_once_every_ready_member_accepts_it() -> None:
 
 def test_pods_that_call_the_admin_api_mount_the_admin_token_secret() -> None:
     found = client_settings(ClusterSpec(), Names("prod", "demo"), [])
-    assert found.arguments == ("--endpoints=demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
-    assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin"]
-    assert [one["mountPath"] for one in found.mounts] == ["/etc/raftkv/admin"]
+    assert found.arguments[:2] == ("--endpoints=https://demo.prod.svc:2379", "--token-file=/etc/raftkv/admin/token")
+    assert [one["secret"]["secretName"] for one in found.volumes] == ["demo-admin", "demo-tls-client"]
+    assert [one["mountPath"] for one in found.mounts] == ["/etc/raftkv/admin", "/etc/raftkv/client-tls"]

@@ -9,7 +9,6 @@ import pytest
 from raftkv_node.config.table import FLAGS
 from raftkv_operator.api import options
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.api.versions import older
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.member import stateful_set
 
@@ -51,5 +50,4 @@ def test_a_field_is_rejected_for_each_release_that_lacks_its_flag():
 
 @pytest.mark.parametrize("version", RELEASED_FLAGS)
 def test_extra_args_are_allowed_only_for_releases_that_have_the_flag(version):
-    allowed = {flag for flag, (_, _, since) in options.EXTRA.items() if not older(version, since)}
-    assert allowed == RELEASED_FLAGS[version] & options.EXTRA.keys()
+    assert options.EXTRA.keys() - RELEASED_FLAGS[version] == options.NEW_FLAGS

@@ -138,9 +138,7 @@ def test_operator_managed_flags_are_rejected_in_extra_args_for_every_member_vers
         (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is not allowed. Set options.quotaBackendBytes"),
         (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time must be a duration such as 1h, but is soon"),
         (["--corrupt-check-time"], "0.2.0", "but is empty"),
-        (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 does not support --corrupt-check-time"),
         (["--pre-vote"], "0.1.0", ""),
-        (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 does not support --tls-min-version"),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.5.0", "higher than --tls-max-version"),
         (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens require key files"),
         (["--client-tls=url"], "0.2.0", "--client-tls is not allowed. Set tls.clients"),
@@ -151,6 +149,14 @@ def test_invalid_extra_args_are_reported_with_the_reason(given: list[str], versi
     validation_error = parsed({"extraArgs": given}, version).validation_error
     assert words in validation_error
     assert bool(words) == bool(validation_error)
+
+
+def test_a_flag_that_the_previous_release_lacks_is_rejected_for_its_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(options, "NEW_FLAGS", {"pre-vote"})
+    assert (
+        "version 0.9.0 does not support --pre-vote" in parsed({"extraArgs": ["--pre-vote"]}, "0.9.0").validation_error
+    )
+    assert not parsed({"extraArgs": ["--pre-vote"]}, options.RELEASE).validation_error
 
 
 def test_max_request_bytes_must_fit_in_the_log_buffer() -> None:

@@ -24,7 +24,7 @@ def test_every_breaking_change_since_the_previous_release_is_listed_as_deliberat
 
 def test_every_deliberate_change_quotes_an_upgrade_step_of_this_release() -> None:
     newer_entries, _, _ = (ROOT / "CHANGELOG.md").read_text().partition(f"\n## {PREVIOUS}\n")
-    steps = newer_entries.partition("### Upgrade steps")[2].partition("\n#")[0]
+    steps = newer_entries.partition("### Upgrade steps")[2].partition("\n### ")[0]
     for change, step in json.loads(FROZEN.read_text())[DELIBERATE_CHANGES].items():
         assert step and step in steps, change
 

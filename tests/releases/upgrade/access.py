@@ -1,11 +1,10 @@
-"""The ways in which users secured a cluster before clusters were closed by default, and probes of who has access."""
+"""Clusters of the previous release that are secured in different ways, and probes of who has access."""
 
 from __future__ import annotations
 
 import base64
 import socket
 import ssl
-import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -16,7 +15,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_operator.api.constants import PEER_PORT
 
 from tests.deployment.e2e.kube import CLIENT_PORT, member_pods, service_address
-from tests.deployment.e2e.secure_clients import logged_in, over_tls, secret_data
+from tests.deployment.e2e.secure_clients import client_of, over_tls, tls_client
 from tests.deployment.e2e.trials import Trial
 from tests.support.cert_manager import issue
 from tests.support.engine.certificates import Pair
@@ -26,7 +25,7 @@ from tests.support.writer import Connect, insecure_channel
 CALL_SECONDS = 30.0
 """A deadline that only detects hangs."""
 _READ = rpc_pb2.RangeRequest(key=b"stock", serializable=True)
-"""A read that needs no quorum, of a key that the user `shop` may not read."""
+"""A read that needs no quorum."""
 
 
 @dataclass
@@ -36,9 +35,10 @@ class Access:
     trial: Trial
     root: Connect
     """A client that may do everything."""
+    application: Connect
+    """A client with the Secret of the user `app`, as it was before the upgrade."""
     strangers: dict[str, Connect] = field(default_factory=dict)
     """Clients that may not read `_READ`, by description."""
-    passwords: dict[str, str] = field(default_factory=dict)
     workload: Mapping[str, bytes] | None = None
     """The Secret of an unrelated workload whose certificate is from the members' CA."""
 
@@ -72,10 +72,7 @@ class Access:
         assert self._users() == self._before
         for host in self._hosts():
             assert _serves(self.root, host)
-            for user, password in self.passwords.items():
-                with insecure_channel(f"{host}:{CLIENT_PORT}") as channel:
-                    login = rpc_pb2.AuthenticateRequest(name=user, password=password)
-                    assert rpc_pb2_grpc.AuthStub(channel).Authenticate(login, timeout=CALL_SECONDS).token
+            assert _serves(self.application, host)
 
     def peer_ports_accept(self, secret: Mapping[str, bytes]) -> list[bool]:
         """Returns for each member whether its peer port completes a handshake with the certificate in a Secret."""
@@ -105,33 +102,11 @@ def _serves(connect: Connect, host: str) -> bool:
     return True
 
 
-def _with_passwords(trial: Trial, passwords: dict[str, str]) -> Access:
-    root, shop = (logged_in(insecure_channel, user, passwords[user]) for user in ("root", "shop"))
-    return Access(trial, root, {"an anonymous client": insecure_channel, "a user without permission": shop}, passwords)
-
-
-def open_to_all(trial: Trial) -> Access:
+def by_default(trial: Trial) -> Access:
     trial.create()
-    return Access(trial, insecure_channel)
-
-
-def with_auth(trial: Trial) -> Access:
-    roles = [{"name": "shop", "permissions": [{"prefix": "shop/"}]}]
-    trial.resource["spec"]["auth"] = {"roles": roles, "users": [{"name": "shop", "roles": ["shop"]}]}
-    trial.create()
-    secrets = {user: secret_data(trial.kubectl, f"{trial.name}-user-{user}") for user in ("root", "shop")}
-    return _with_passwords(trial, {user: data["password"].decode() for user, data in secrets.items()})
-
-
-def secured_with_etcdctl(trial: Trial) -> Access:
-    trial.create()
-    etcdctl = ["etcdctl", f"--endpoints={service_address(trial.kubectl, trial.name)}", "--command-timeout=30s"]
-    for command in (
-        *("user add root:SECRET", "user grant-role root root", "user add shop:OTHER", "role add shop"),
-        *("role grant-permission shop readwrite shop/ --prefix", "user grant-role shop shop", "auth enable"),
-    ):
-        subprocess.run([*etcdctl, *command.split()], check=True, capture_output=True, timeout=2 * CALL_SECONDS)
-    return _with_passwords(trial, {"root": "SECRET", "shop": "OTHER"})
+    kubectl, name = trial.kubectl, trial.name
+    strangers = {"a plaintext client": insecure_channel, "an anonymous client": tls_client(kubectl, name)}
+    return Access(trial, client_of(kubectl, name, "root"), client_of(kubectl, name), strangers)
 
 
 def with_company_certificates(trial: Trial) -> Access:
@@ -160,8 +135,10 @@ def with_company_certificates(trial: Trial) -> Access:
         "a client of another CA": over_tls(decoded(certificate("foreign", other)) | trust, host),
     }
     # By default, cert-manager's certificates have no extended key usage.
-    return Access(trial, over_tls(decoded(client), host), strangers, workload=decoded(certificate("workload", company)))
+    workload = decoded(certificate("workload", company))
+    strangers["another workload of the company"] = over_tls(workload, host)
+    return Access(trial, client_of(kubectl, trial.name, "root"), client_of(kubectl, trial.name), strangers, workload)
 
 
-CLUSTERS = (open_to_all, with_auth, secured_with_etcdctl, with_company_certificates)
+CLUSTERS = (by_default, with_company_certificates)
 """Functions that create a cluster of the previous release and secure it."""

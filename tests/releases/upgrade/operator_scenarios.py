@@ -2,25 +2,22 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shlex
 import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Any
 
 import pytest
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
-from tests.deployment.e2e.kube import Kubectl, ScenarioError, playground
+from tests.deployment.e2e.kube import Kubectl, playground
 from tests.deployment.e2e.released_operator import released_operator
 from tests.deployment.e2e.secure_clients import secret_data
 from tests.deployment.e2e.trials import Trial
-from tests.releases.upgrade.access import CALL_SECONDS, CLUSTERS, Access, with_auth
+from tests.releases.upgrade.access import CALL_SECONDS, CLUSTERS, Access, by_default
 from tests.releases.upgrade.members import PRESENT, is_too_old_after_finalizing, level_of
-from tests.support.writer import insecure_channel
 from tools.releases import PREVIOUS, program
 
 UNTOUCHED_SECONDS = 20.0
@@ -31,10 +28,10 @@ def test_a_cluster_changes_its_version_by_edits_of_its_resource(tmp_path: Path, 
     with playground(tmp_path, "--nodes", str(size), *_previous_image()) as kubectl:
         kubectl.run("label", "node", "--all", "upgraded=yes")
         trial = Trial(kubectl, "demo", "upgraded", size, version=PREVIOUS, upgrade={"finalizeAfter": "Never"})
-        with trial.under_writes(connect=insecure_channel):
+        with trial.under_writes():
             _wait_for_version(trial, PREVIOUS)
             for version in (PRESENT, PREVIOUS, PRESENT):
-                trial.patch({**_keep_access(trial), "version": version})
+                trial.patch({"version": version})
                 _wait_for_version(trial, version)
                 trial.check_no_member_replaced()
             if is_too_old_after_finalizing(PREVIOUS):
@@ -51,11 +48,6 @@ def _previous_image() -> tuple[str, str]:
 
 def _playground_without_operator(directory: Path) -> AbstractContextManager[Kubectl]:
     return playground(directory, "--no-operator", *_previous_image())
-
-
-def _keep_access(trial: Trial) -> dict[str, Any]:
-    """Returns the fields that the status asks for before a change of the version."""
-    return dict(json.loads(trial.status().get("keepAccess", "{}")))
 
 
 def _has_version(trial: Trial, version: str) -> bool:
@@ -84,11 +76,10 @@ def _is_refused(trial: Trial, version: str) -> None:
 # -- another operator -------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("create", [with_auth] if "SHORT" in os.environ else CLUSTERS)
+@pytest.mark.parametrize("create", [by_default] if "SHORT" in os.environ else CLUSTERS)
 def test_an_upgrade_and_its_rollback_fail_no_request_and_widen_no_access(
     tmp_path: Path, create: Callable[[Trial], Access]
 ) -> None:
-    """Follows the upgrade steps and the rollback steps of the release that closed clusters by default."""
     with (
         _playground_without_operator(tmp_path) as kubectl,
         released_operator(kubectl, PREVIOUS) as operator,
@@ -111,22 +102,14 @@ def test_an_upgrade_and_its_rollback_fail_no_request_and_widen_no_access(
             assert trial.pods() == pods, f"the operator of {version} has restarted members"
 
         def change_version(version: str) -> None:
-            trial.patch({**_keep_access(trial), "version": version})
+            trial.patch({"version": version})
             wait(f"version {version}", lambda: _has_version(trial, version))
 
         with trial.under_more_writes(connect=access.root, wait_for_ready=True, deadline_seconds=CALL_SECONDS) as load:
-            if access.workload:
-                assert all(access.peer_ports_accept(access.workload)), "the probe must detect the former way in"
             switch_operator(PRESENT)
-            with pytest.raises(ScenarioError, match="keepAccess"):
-                trial.patch({"version": PRESENT})
             change_version(PRESENT)
-            assert trial.status()["tls"]["peers"] == "Required"
             assert not any(access.peer_ports_accept(access.workload or secret_data(kubectl, "demo-tls-client")))
-
             change_version(PREVIOUS)
-            if kubectl.get("rkv", trial.name)["spec"]["auth"].get("managed") is False:
-                trial.patch({"auth": None})
             switch_operator(PREVIOUS)
         assert load.writer.history.errors == {}
         trial.check_no_member_replaced()

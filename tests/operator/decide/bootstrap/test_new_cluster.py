@@ -143,7 +143,7 @@ def test_the_first_member_changes_only_if_no_disk_was_restored(changes, expected
         "too few voters": ({"spec.replicas": 5}, ""),
         "too few voters, successor": (SUCCESSOR | {"spec.replicas": 5}, "OpenCluster"),
         "voter down": ({"configuration.members.1.recent_active": False}, ""),
-        "authentication not enabled yet": ({"spec.auth": Auth.parse({"auth": {"enabled": True}}, "0.10.0")}, ""),
+        "authentication not enabled yet": ({"spec.auth": Auth.parse({"auth": {"enabled": True}})}, ""),
     }
 )
 def test_a_cluster_opens_only_with_its_voters_and_its_authentication(changes, expected):

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.api.supported import BASE_LEVEL
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import latest, older
 from raftkv_operator.loop import ClusterLoop
@@ -142,22 +141,6 @@ def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None
     world.now += timedelta(days=365)
     world.settle(loop)
     assert (level(world), world.condition("UpgradeFinal")["reason"]) == (4, "Held")
-
-
-def test_l5_a_level_below_the_base_level_is_not_held_once_the_current_version_is_requested() -> None:
-    """The upgraded members would stay unready under the old leader, so the rollout would never reach that leader."""
-    held = {**sample(3), **STATED_DEFAULTS, "upgrade": {"finalizeAfter": "Never"}}
-    world = World({**held, "version": "0.9.0"})
-    loop = world.settle()
-    (raft,) = world.clusters.values()
-    raft.feature_level = BASE_LEVEL - 1
-    for disk in world.disks.values():
-        disk.made_by = ""
-    run_passes(world, loop)
-    assert level(world) == BASE_LEVEL - 1
-    world.apply(held)
-    world.settle(loop)
-    assert (level(world), raft.settings.finalize_after_seconds) == (BASE_LEVEL, 0)
 
 
 @pytest.mark.parametrize(
