@@ -414,7 +414,7 @@ def test_unknown_settings_of_a_later_release_do_not_make_a_pod_outdated() -> Non
 
 
 @pytest.mark.parametrize("text", ["no JSON", "[]", '"text"'])
-def test_a_malformed_pod_settings_annotation_restarts_the_member_so_that_its_tls_modes_are_known_again(
+def test_a_malformed_pod_settings_annotation_restarts_the_member_to_record_its_tls_modes(
     text: str,
 ) -> None:
     made = _template(version="0.9.0")
