@@ -1,7 +1,8 @@
 """Parses ``--auth-token``, which uses etcd's syntax to select the type of token that authenticated users receive.
 
 ``simple`` selects random tokens, which the cluster stores. ``jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m``
-selects signed tokens that contain the user's name (see ``server/auth/signed_tokens.py``).
+selects signed tokens that contain the user's name (see ``server/auth/signed_tokens.py``). With ``ttl=password``, which
+etcd lacks, they last as long as that user's password.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ class AuthToken:
     """The lifetime of a signed token."""
     unknown: tuple[str, ...] = ()
     """The names of unrecognized options. As in etcd, they are accepted and have no effect."""
+    is_lasting: bool = False
+    """Whether a signed token lasts until its user's password changes. `seconds` then has no effect."""
 
     def warning(self) -> str:
         """Returns the warning about the unrecognized options, with a suggestion for each likely misspelling."""
@@ -63,7 +66,8 @@ def parse_auth_token(text: str) -> AuthToken:
     method = options.get("sign-method", "")
     if method not in METHODS:
         raise ValueError(f"sign-method is {method!r}, but must be one of {', '.join(METHODS)}")
-    seconds = parse_duration(options["ttl"]) if options.get("ttl") else DEFAULT_SECONDS
+    is_lasting = options.get("ttl") == "password"
+    seconds = parse_duration(options["ttl"]) if options.get("ttl") and not is_lasting else DEFAULT_SECONDS
     if seconds < 1:
         raise ValueError("ttl is less than a second")
     files = {name: Path(options[name]) for name in ("pub-key", "priv-key") if options.get(name)}
@@ -72,4 +76,4 @@ def parse_auth_token(text: str) -> AuthToken:
     if method.startswith("HS") and "priv-key" not in files:
         raise ValueError(f"{method} requires priv-key, a file that contains the shared secret")
     unknown = tuple(name for name in options if name not in OPTIONS)
-    return AuthToken(method, files.get("pub-key"), files.get("priv-key"), seconds, unknown)
+    return AuthToken(method, files.get("pub-key"), files.get("priv-key"), seconds, unknown, is_lasting)

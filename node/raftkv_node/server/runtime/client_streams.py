@@ -12,6 +12,7 @@ from typing import Generic, Protocol, TypeVar
 
 from mypy_extensions import mypyc_attr
 
+from raftkv_node.store.auth.stream_login import StreamLogin
 from raftkv_node.store.errors import EtcdError
 
 State = TypeVar("State")
@@ -39,6 +40,8 @@ class ClientStreams(Generic[State]):
     def __init__(self) -> None:
         self._streams: dict[int, State] = {}
         self._needing_leader: set[int] = set()
+        self.logins: dict[int, StreamLogin] = {}
+        """The login of each stream that has one."""
 
     @property
     def count(self) -> int:
@@ -49,6 +52,11 @@ class ClientStreams(Generic[State]):
         """Returns the method and the user of a stream, or None if it is not one of these streams."""
         stream = self._streams.get(call_id)
         return None if stream is None else self._caller(stream)
+
+    def set_login(self, call_id: int, login: StreamLogin) -> None:
+        """Records the login with which a stream was opened. Ignores an unknown call ID."""
+        if call_id in self._streams:
+            self.logins[call_id] = login
 
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
         """Closes a stream from the server side, with `error` or with status OK. Ignores an unknown call ID."""
@@ -81,6 +89,7 @@ class ClientStreams(Generic[State]):
 
     def _unregister(self, call_id: int) -> State | None:
         self._needing_leader.discard(call_id)
+        self.logins.pop(call_id, None)
         return self._streams.pop(call_id, None)
 
     def _caller(self, stream: State) -> tuple[int, str]:

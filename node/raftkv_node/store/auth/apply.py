@@ -7,13 +7,13 @@ hashes them beforehand.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from hashlib import sha256
 from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import DecodeError
 
-from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
 from raftkv_node.store import commands
+from raftkv_node.store.auth.sessions import password_digest
 from raftkv_node.store.auth.state import ROOT, AuthState
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.errors import (
@@ -84,7 +84,7 @@ class Login(NamedTuple):
 
 def encode_login(token_hash: bytes, user: auth_pb2.User) -> bytes:
     """Encodes the payload of a LOG_IN command."""
-    return token_hash + sha256(user.password).digest() + user.name
+    return token_hash + password_digest(user.password) + user.name
 
 
 def _parse_login(payload: bytes) -> Login:
@@ -98,7 +98,7 @@ def _log_in(login: Login, accounts: AuthState, _chunk: Chunk) -> EtcdError | Non
     if not accounts.enabled:
         return AUTH_NOT_ENABLED
     user = accounts.users.get(login.name)
-    if user is None or not user.password or sha256(user.password).digest() != login.proof:
+    if user is None or not user.password or password_digest(user.password) != login.proof:
         return AUTH_FAILED
     accounts.sessions.begin(login.token_hash, login.name)
     return None
@@ -146,6 +146,20 @@ def _change_password(
     return None
 
 
+def _set_password_only(
+    request: admin_pb2.SetPasswordOnlyRequest, accounts: AuthState, chunk: Chunk
+) -> EtcdError | None:
+    user = accounts.users.get(request.user)
+    if user is None:
+        return USER_NOT_FOUND
+    if user.password_only != request.password_only:
+        updated = _updated_user(user, user.roles, user.password)
+        updated.password_only = request.password_only
+        accounts.put_user(updated, chunk)
+        accounts.bump(chunk)
+    return None
+
+
 def _grant_role(request: rpc_pb2.AuthUserGrantRoleRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     user = accounts.users.get(request.user)
     if user is None:
@@ -176,7 +190,9 @@ def _remove_role(role: str, user: auth_pb2.User, accounts: AuthState, chunk: Chu
 
 
 def _updated_user(user: auth_pb2.User, roles: Iterable[str], hashed: bytes) -> auth_pb2.User:
-    return auth_pb2.User(name=user.name, password=hashed, roles=roles, options=user.options)
+    return auth_pb2.User(
+        name=user.name, password=hashed, roles=roles, options=user.options, password_only=user.password_only
+    )
 
 
 # Roles.
@@ -257,6 +273,7 @@ _CHANGES: Final[Mapping[int, tuple[Callable[[bytes], object], Change]]] = {
     commands.USER_ADD: (rpc_pb2.AuthUserAddRequest.FromString, _add_user),
     commands.USER_DELETE: (rpc_pb2.AuthUserDeleteRequest.FromString, _delete_user),
     commands.USER_CHANGE_PASSWORD: (rpc_pb2.AuthUserChangePasswordRequest.FromString, _change_password),
+    commands.USER_SET_PASSWORD_ONLY: (admin_pb2.SetPasswordOnlyRequest.FromString, _set_password_only),
     commands.USER_GRANT_ROLE: (rpc_pb2.AuthUserGrantRoleRequest.FromString, _grant_role),
     commands.USER_REVOKE_ROLE: (rpc_pb2.AuthUserRevokeRoleRequest.FromString, _revoke_role),
     commands.ROLE_ADD: (rpc_pb2.AuthRoleAddRequest.FromString, _add_role),

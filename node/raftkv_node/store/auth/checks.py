@@ -17,7 +17,7 @@ from typing import Final, final
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.auth.permissions import UserPermissions
-from raftkv_node.store.auth.sessions import revision_of
+from raftkv_node.store.auth.sessions import ANY_PASSWORD, conditions_of, is_proof, password_digest, revision_of
 from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION, USER_EMPTY
 from raftkv_node.store.lease.state import Leases
@@ -51,13 +51,27 @@ def decode_caller(payload: bytes) -> Caller | None:
     return Caller(payload[_REVISION.size :].decode(errors="replace"), revision)
 
 
+def identified_user(accounts: AuthState, credential: bytes) -> str:
+    """Returns the user whom a token hash or a proof identifies now, or "" if it has expired or was revoked."""
+    name = accounts.sessions.user_of(credential)
+    if not is_proof(credential):
+        return name
+    password, is_certificate = conditions_of(credential)
+    user = accounts.users.get(name)
+    if is_certificate:
+        return "" if user is not None and user.password_only else name
+    is_current = password == ANY_PASSWORD or (user is not None and password_digest(user.password) == password)
+    return name if is_current else ""
+
+
 def user_of(accounts: AuthState, token_hash: bytes) -> str:
     """Returns the user of a request's token, or "" if it has no token. Raises `EtcdError` for an invalid token."""
     if not token_hash:
         return ""
-    user = accounts.sessions.user_of(token_hash)
+    user = identified_user(accounts, token_hash)
     if not user:
-        raise INVALID_AUTH_TOKEN.fresh()
+        is_certificate = is_proof(token_hash) and conditions_of(token_hash)[1]
+        raise (USER_EMPTY if is_certificate else INVALID_AUTH_TOKEN).fresh()
     return user
 
 

@@ -19,9 +19,11 @@ MAX_SESSIONS: Final = 50_000
 """Maximum number of sessions. A further login evicts the least recently used session."""
 
 
-_PROOF: Final = Struct(">32xQd")
-"""The prefix of a proof: padding, auth revision and expiry time. The padding makes it longer than any token hash, so
-the two cannot be confused."""
+_PROOF: Final = Struct(">Qd32s?")
+"""The prefix of a proof: auth revision, expiry time, password digest, and whether it stands for a certificate. It is
+longer than any token hash, so the two cannot be confused."""
+ANY_PASSWORD: Final = bytes(32)
+"""The password digest of a proof that does not depend on the password."""
 
 
 @final
@@ -40,17 +42,36 @@ def hash_token(token: bytes) -> bytes:
     return sha256(token).digest()
 
 
-def encode_proof(user: str, revision: int = 0, expires_at: float = inf) -> bytes:
+def encode_proof(
+    user: str, revision: int = 0, expires_at: float = inf, password: bytes = ANY_PASSWORD, is_certificate: bool = False
+) -> bytes:
     """Encodes an already verified user identity, for use in place of a token hash.
 
     A `revision` of 0 is valid at any auth revision. `expires_at` is the expiry time on the clock of `Sessions.tick`.
+    `password` is the `password_digest` that the user must still have.
     """
-    return _PROOF.pack(revision, expires_at) + user.encode()
+    return _PROOF.pack(revision, expires_at, password, is_certificate) + user.encode()
+
+
+def password_digest(password_hash: bytes) -> bytes:
+    """Identifies a stored password hash. Each change of a password has a new salt, and therefore a new digest."""
+    return sha256(password_hash).digest()
+
+
+def is_proof(credential: bytes) -> bool:
+    """Returns whether a credential is a proof, and not a token hash."""
+    return len(credential) > _PROOF.size
+
+
+def conditions_of(proof: bytes) -> tuple[bytes, bool]:
+    """Returns the password digest in a proof, and whether the proof stands for a certificate."""
+    fields = _PROOF.unpack_from(proof)
+    return fields[2], fields[3]
 
 
 def revision_of(proof: bytes) -> int:
     """Returns the auth revision in a proof, or 0 if the value is not tied to a revision."""
-    if len(proof) <= _PROOF.size:
+    if not is_proof(proof):
         return 0
     revision: int = _PROOF.unpack_from(proof)[0]
     return revision
@@ -87,10 +108,13 @@ class Sessions:
             del self._by_user[user]
 
     def user_of(self, hashed: bytes) -> str:
-        """Returns the user of a token hash or proof, or "" if it is invalid. Resets the session's idle time."""
+        """Returns the user of a token hash or proof, or "" if it has expired. Resets the session's idle time.
+
+        A proof may have been revoked. Use `checks.identified_user` to grant access.
+        """
         session = self._by_hash.pop(hashed, None)
         if session is None:
-            return self._verified_user(hashed) if len(hashed) > _PROOF.size else ""
+            return self._verified_user(hashed) if is_proof(hashed) else ""
         session.last_used = self.now
         self._by_hash[hashed] = session
         return session.user

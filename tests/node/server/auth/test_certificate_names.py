@@ -13,7 +13,7 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.polling import wait_until
@@ -59,7 +59,7 @@ class Secured:
     def call(self, pair: Pair, service: str, rpc: str, request: Any, *metadata: tuple[str, str]) -> Any:
         """Sends a request with the given client certificate."""
         with self.channel(pair) as connection:
-            stub = getattr(rpc_pb2_grpc, f"{service}Stub")(connection)
+            stub = getattr(admin_pb2_grpc if service == "Admin" else rpc_pb2_grpc, f"{service}Stub")(connection)
             return getattr(stub, rpc)(request, timeout=SECONDS, metadata=metadata, wait_for_ready=True)
 
     def put(self, pair: Pair, key: bytes, *metadata: tuple[str, str]) -> Any:
@@ -152,3 +152,42 @@ def test_the_common_name_must_match_the_user_name_exactly(secured: Secured) -> N
     for number, name in enumerate(("root\0.example", "root ", "Root", "root,ann", "root/ann")):
         pair = secured.authority.pair(name.replace("\0", "0").replace("/", "-") + str(number), subject=name)
         assert refusal(secured.put, pair, b"b") == DENIED, name
+
+
+def test_a_certificate_and_its_streams_outlast_a_new_password_but_not_password_only(secured: Secured) -> None:
+    root, bob = secured.authority.pair("root"), secured.authority.pair("bob")
+    grant = rpc_pb2.AuthUserGrantRoleRequest(user="bob", role="ann")
+    new_password = rpc_pb2.AuthUserChangePasswordRequest(name="bob", password="new")
+    create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"a"))
+
+    def set_password_only(caller: Pair, value: bool, user: str = "bob") -> list[str]:
+        request = admin_pb2.SetPasswordOnlyRequest(user=user, password_only=value)
+        secured.call(caller, "Admin", "SetPasswordOnly", request)
+        found = secured.call(root, "Admin", "GetConfiguration", admin_pb2.GetConfigurationRequest())
+        return list(found.password_only_users)
+
+    secured.call(root, "Auth", "UserAdd", rpc_pb2.AuthUserAddRequest(name="bob", password="pw"))
+    secured.call(root, "Auth", "UserGrantRole", grant)
+    with secured.channel(bob) as connection:
+        watch = rpc_pb2_grpc.WatchStub(connection).Watch
+        stream = watch(iter([create]), timeout=SECONDS)
+        next(stream)
+        secured.call(root, "Auth", "UserChangePassword", new_password)
+        secured.put(bob, b"a")
+        assert next(stream).events
+        assert set_password_only(root, True) == ["bob"]
+        assert refusal(next, stream) == INVALID_TOKEN
+        assert next(watch(iter([create]), timeout=SECONDS)).cancel_reason.endswith(NO_USER[1])
+    secured.call(root, "Auth", "UserChangePassword", new_password)
+    secured.call(root, "Auth", "UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="bob", role="root"))
+    secured.member.kill()
+    secured.member.start()
+    wait_until("member", lambda: _responds(secured, root))
+    assert refusal(secured.put, bob, b"a") == refusal(set_password_only, bob, False) == NO_USER
+    token = secured.call(bob, "Auth", "Authenticate", rpc_pb2.AuthenticateRequest(name="bob", password="new")).token
+    secured.put(bob, b"a", ("token", token))
+    assert set_password_only(root, False) == []
+    secured.put(bob, b"a")
+    for unknown in ("nobody", "x" * 100_000):
+        assert refusal(set_password_only, root, True, unknown)[1] == "etcdserver: user name not found"
+    secured.call(root, "Auth", "UserDelete", rpc_pb2.AuthUserDeleteRequest(name="bob"))

@@ -72,7 +72,10 @@ def checks(monkeypatch: pytest.MonkeyPatch) -> Mock:
 def test_the_correct_password_returns_a_token(logins: Logins) -> None:
     token = str(logins.log_in("ann", PASSWORD))
     assert logins.driver.store.accounts.sessions.user_of(hash_token(token.encode())) == "ann"
-    assert logins.log_in("ann", PASSWORD, signer=Mock(sign=lambda user, _: f"signed for {user}")) == "signed for ann"
+    assert (
+        logins.log_in("ann", PASSWORD, signer=Mock(is_lasting=False, sign=lambda user, _: f"signed for {user}"))
+        == "signed for ann"
+    )
 
 
 @pytest.mark.parametrize(
@@ -93,7 +96,7 @@ def test_a_wrong_or_outdated_password_creates_no_session(logins: Logins, name, p
     assert not logins.driver.store.accounts.sessions.items()
 
 
-@pytest.mark.parametrize("signer", [None, Mock(sign=lambda *_: "signed")], ids=["simple", "signed"])
+@pytest.mark.parametrize("signer", [None, Mock(is_lasting=False, sign=lambda *_: "signed")], ids=["simple", "signed"])
 @pytest.mark.parametrize(
     ("password", "changes"),
     [
@@ -118,7 +121,9 @@ def test_each_login_that_shares_a_check_gets_its_own_session(logins: Logins) -> 
 
 def test_a_login_that_shares_a_check_is_signed_for_the_current_auth_revision(logins: Logins) -> None:
     logins.queue.take_matching.return_value = [other := Mock()]
-    logins.log_in("ann", PASSWORD, during_check=[add_user("bob", "")], signer=Mock(sign="{} {}".format))
+    logins.log_in(
+        "ann", PASSWORD, during_check=[add_user("bob", "")], signer=Mock(is_lasting=False, sign="{} {}".format)
+    )
     logins.queue.take_matching.assert_called_once_with("ann", PASSWORD, MAX_SHARED_SIGNED_LOGINS)
     token = rpc_pb2.AuthenticateResponse.FromString(other.ok.call_args.args[0]).token
     assert token == f"ann {logins.driver.store.accounts.revision}"
