@@ -20,8 +20,8 @@ NOT_OPEN = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients ye
 AWAITS_AUTH = EtcdError(UNAVAILABLE, "raftkv: the cluster rejects clients until authentication is enabled")
 CROSS_ORIGIN_REQUEST = EtcdError(
     PERMISSION_DENIED,
-    "raftkv: a browser sent this request for a page of another origin; enable authentication, or serve the page and "
-    "the API under one origin",
+    "raftkv: a browser sent this request for a page of another origin, or for a page with a DNS name and without TLS; "
+    "enable authentication, or serve the page and the API under one https origin",
 )
 
 # Membership.

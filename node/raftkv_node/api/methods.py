@@ -103,6 +103,7 @@ class Method(IntEnum):
     ROLE_DELETE = 62, AUTH, "RoleDelete", rpc_pb2.AuthRoleDeleteRequest, WRITES
     ROLE_GRANT_PERMISSION = 63, AUTH, "RoleGrantPermission", rpc_pb2.AuthRoleGrantPermissionRequest, WRITES
     ROLE_REVOKE_PERMISSION = 64, AUTH, "RoleRevokePermission", rpc_pb2.AuthRoleRevokePermissionRequest, WRITES
+    SET_PASSWORD_ONLY = 65, ADMIN, "SetPasswordOnly", admin_pb2.SetPasswordOnlyRequest, WRITES
     FOLLOW = 70, ADMIN, "Follow", admin_pb2.FollowStep, WRITES
     FOLLOWED_KEYS = 71, ADMIN, "FollowedKeys", admin_pb2.FollowedKeysRequest, READS
     FOLLOWED_RECORDS = 72, ADMIN, "FollowedRecords", admin_pb2.FollowedRecordsRequest, READS

@@ -333,7 +333,7 @@ class MemberState(_message.Message):
     def __init__(self, identity: _Optional[_Union[Identity, _Mapping]] = ..., role: _Optional[_Union[Role, str]] = ..., match_index: _Optional[int] = ..., recent_active: _Optional[bool] = ..., caught_up: _Optional[bool] = ..., lag_entries: _Optional[int] = ..., lag_milliseconds: _Optional[int] = ..., release: _Optional[str] = ..., highest_feature_level: _Optional[int] = ...) -> None: ...
 
 class GetConfigurationResponse(_message.Message):
-    __slots__ = ("cluster_id", "configuration_index", "changing", "leader_id", "term", "commit_index", "members", "removed", "settings", "wished_voters", "restart", "next_feature_level", "level_waits_for", "level_rises_in_seconds", "quotas")
+    __slots__ = ("cluster_id", "configuration_index", "changing", "leader_id", "term", "commit_index", "members", "removed", "settings", "wished_voters", "restart", "next_feature_level", "level_waits_for", "level_rises_in_seconds", "quotas", "password_only_users")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     CONFIGURATION_INDEX_FIELD_NUMBER: _ClassVar[int]
     CHANGING_FIELD_NUMBER: _ClassVar[int]
@@ -349,6 +349,7 @@ class GetConfigurationResponse(_message.Message):
     LEVEL_WAITS_FOR_FIELD_NUMBER: _ClassVar[int]
     LEVEL_RISES_IN_SECONDS_FIELD_NUMBER: _ClassVar[int]
     QUOTAS_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_ONLY_USERS_FIELD_NUMBER: _ClassVar[int]
     cluster_id: int
     configuration_index: int
     changing: bool
@@ -364,7 +365,20 @@ class GetConfigurationResponse(_message.Message):
     level_waits_for: str
     level_rises_in_seconds: int
     quotas: _containers.RepeatedCompositeFieldContainer[Quota]
-    def __init__(self, cluster_id: _Optional[int] = ..., configuration_index: _Optional[int] = ..., changing: _Optional[bool] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberState, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[Settings, _Mapping]] = ..., wished_voters: _Optional[int] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., next_feature_level: _Optional[int] = ..., level_waits_for: _Optional[str] = ..., level_rises_in_seconds: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ...) -> None: ...
+    password_only_users: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, cluster_id: _Optional[int] = ..., configuration_index: _Optional[int] = ..., changing: _Optional[bool] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., members: _Optional[_Iterable[_Union[MemberState, _Mapping]]] = ..., removed: _Optional[_Iterable[int]] = ..., settings: _Optional[_Union[Settings, _Mapping]] = ..., wished_voters: _Optional[int] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., next_feature_level: _Optional[int] = ..., level_waits_for: _Optional[str] = ..., level_rises_in_seconds: _Optional[int] = ..., quotas: _Optional[_Iterable[_Union[Quota, _Mapping]]] = ..., password_only_users: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class SetPasswordOnlyRequest(_message.Message):
+    __slots__ = ("user", "password_only")
+    USER_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_ONLY_FIELD_NUMBER: _ClassVar[int]
+    user: str
+    password_only: bool
+    def __init__(self, user: _Optional[str] = ..., password_only: _Optional[bool] = ...) -> None: ...
+
+class SetPasswordOnlyResponse(_message.Message):
+    __slots__ = ()
+    def __init__(self) -> None: ...
 
 class AddMemberRequest(_message.Message):
     __slots__ = ("decided_at_index", "identity")

@@ -129,6 +129,11 @@ class AdminStub:
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
                 response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
                 _registered_method=True)
+        self.SetPasswordOnly = channel.unary_unary(
+                '/raftkv.admin.v1.Admin/SetPasswordOnly',
+                request_serializer=raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyRequest.SerializeToString,
+                response_deserializer=raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyResponse.FromString,
+                _registered_method=True)
         self.ResolveDispute = channel.unary_unary(
                 '/raftkv.admin.v1.Admin/ResolveDispute',
                 request_serializer=raftkv__node_dot_pb_dot_admin__pb2.ResolveDisputeRequest.SerializeToString,
@@ -278,6 +283,14 @@ class AdminServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetPasswordOnly(self, request, context):
+        """Sets whether a user must log in with a password, so that a client certificate with that name identifies nobody.
+        Any member accepts it. Requires feature level 5.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def ResolveDispute(self, request, context):
         """Chooses the data that is kept when members hold different data (D31). The members of all other groups discard theirs.
         Any member accepts it, also without a quorum.
@@ -383,6 +396,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.ListQuotas,
                     request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.FromString,
                     response_serializer=raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.SerializeToString,
+            ),
+            'SetPasswordOnly': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetPasswordOnly,
+                    request_deserializer=raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyRequest.FromString,
+                    response_serializer=raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyResponse.SerializeToString,
             ),
             'ResolveDispute': grpc.unary_unary_rpc_method_handler(
                     servicer.ResolveDispute,
@@ -903,6 +921,33 @@ class Admin:
             '/raftkv.admin.v1.Admin/ListQuotas',
             raftkv__node_dot_pb_dot_admin__pb2.ListQuotasRequest.SerializeToString,
             raftkv__node_dot_pb_dot_admin__pb2.ListQuotasResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetPasswordOnly(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/raftkv.admin.v1.Admin/SetPasswordOnly',
+            raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyRequest.SerializeToString,
+            raftkv__node_dot_pb_dot_admin__pb2.SetPasswordOnlyResponse.FromString,
             options,
             channel_credentials,
             insecure,

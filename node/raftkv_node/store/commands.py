@@ -64,7 +64,9 @@ AUTH_ENABLE: Final = 45
 AUTH_DISABLE: Final = 46
 LOG_IN: Final = 47
 """Payload: `auth.apply.encode_login`."""
-AUTH_KINDS: Final = frozenset(range(USER_ADD, LOG_IN + 1))
+USER_SET_PASSWORD_ONLY: Final = 49
+"""Payload: an `admin.SetPasswordOnlyRequest`. Requires feature level 5."""
+AUTH_KINDS: Final = frozenset((*range(USER_ADD, LOG_IN + 1), USER_SET_PASSWORD_ONLY))
 
 CALLER: Final = 48
 """Sets the caller for the following requests in the batch, up to the next CALLER. Payload: `checks.encode_caller`,
@@ -95,7 +97,7 @@ COPY_LIMIT_PAYLOAD: Final = struct.Struct(">Q?")
 
 INTERNAL_KINDS: Final = frozenset(
     (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, COPY_LIMIT, *QUOTA_KINDS)
-)
+) | {USER_SET_PASSWORD_ONLY}
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
 before proposing, after a linearizable read."""
 
@@ -127,6 +129,7 @@ NAMES: Final[Mapping[int, str]] = {
     AUTH_ENABLE: "AuthEnable",
     AUTH_DISABLE: "AuthDisable",
     LOG_IN: "LogIn",
+    USER_SET_PASSWORD_ONLY: "UserSetPasswordOnly",
     CALLER: "Caller",
     ALARM: "Alarm",
     AUTOMATIC_ALARM: "AutomaticAlarm",

@@ -19,6 +19,8 @@ from tests.support.server.processes import NodeProcess, cluster
 pytestmark = pytest.mark.slow
 VALUES = {b"large/%03d" % number: b"%03d" % number * 20_000 for number in range(200)}
 """12 MB, which a member with a memory limit of 256Mi sends in parts."""
+FIXED_HOSTS = ("localhost:8080", "ui.localhost", "127.0.0.1:8080", "[::1]:8080")
+REBINDABLE_HOSTS = ("ui.example.com:2379", "localhost.example.com", "127.0.0.1.example.com", "notlocalhost")
 CROSS_SITE = {"Origin": "https://example.com", "Sec-Fetch-Site": "cross-site", "Content-Type": "text/plain"}
 
 
@@ -78,7 +80,13 @@ def test_large_responses_arrive_whole(member: NodeProcess) -> None:
         ({"Origin": "null"}, False),
         ({"Content-Type": "text/plain"}, True),
         ({"Origin": "https://ui.example.com", "Sec-Fetch-Site": "same-origin"}, True),
-        ({"Origin": "http://ui.example.com", "Host": "ui.example.com"}, True),
+        ({"Origin": "https://ui.example.com", "Host": "ui.example.com"}, True),
+        *(
+            ({"Origin": f"http://{host}", "Host": host, **site}, is_served)
+            for site in ({}, {"Sec-Fetch-Site": "same-origin"})
+            for hosts, is_served in ((FIXED_HOSTS, True), (REBINDABLE_HOSTS, False))
+            for host in hosts
+        ),
     ],
 )
 def test_without_authentication_a_page_of_another_origin_is_refused(member: NodeProcess, headers, is_served) -> None:

@@ -14,7 +14,7 @@ from raftkv_node.config.loading import parse_arguments
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.fairness.batch import Calls
-from raftkv_node.server.lifecycle.start import identity_of
+from raftkv_node.server.lifecycle.start import _load_signed_tokens, identity_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.runtime.log import Logger
 
@@ -26,16 +26,18 @@ from tests.support.storage import durability_variables
 class SteppedNode:
     """The only member of an open cluster. Unary calls that pass all stages are recorded instead of served."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *flags: str) -> None:
+        directory.mkdir(exist_ok=True)
         config = parse_arguments(
-            ["--data-dir", str(directory), "--memory-limit=256Mi"], durability_variables(directory)
+            ["--data-dir", str(directory), "--memory-limit=256Mi", *flags], durability_variables(directory)
         )
         self.engine: Any = Engine()
         self.engine.stats = lambda: defaultdict(int)
         self.engine.stream_close = lambda *status: self.engine.reply_errors([status])
         self.log = io.StringIO()
         identity = identity_of(config, load_or_format(directory, config.number, config.name))
-        self.node: Any = Node(config, *identity, self.engine, Logger(stream=self.log))
+        logger = Logger(stream=self.log)
+        self.node: Any = Node(config, *identity, self.engine, logger, signer=_load_signed_tokens(config, logger))
         self.member = self.node.member
         wait_until("the feature level", lambda: self._turns() == FEATURE_LEVEL)
         self.now = 0.0
@@ -74,8 +76,8 @@ class SteppedNode:
 
 
 @contextmanager
-def stepped_node(directory: Path) -> Iterator[SteppedNode]:
-    stepped = SteppedNode(directory)
+def stepped_node(directory: Path, *flags: str) -> Iterator[SteppedNode]:
+    stepped = SteppedNode(directory, *flags)
     try:
         yield stepped
     finally:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
@@ -88,6 +90,13 @@ def enable(member: NodeProcess) -> Client:
     add_user(nobody, "root")
     nobody.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
     return nobody.log_in("root")
+
+
+def lasting_tokens(key: Path) -> str:
+    """Returns the `--auth-token` for tokens that last as long as their password. Creates the key file if necessary."""
+    if not key.exists():
+        key.write_text(secrets.token_urlsafe(32))
+    return f"jwt,sign-method=HS256,priv-key={key},ttl=password"
 
 
 def refusal(call: Callable[..., Any], *arguments: Any) -> tuple[grpc.StatusCode, str]:

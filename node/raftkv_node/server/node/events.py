@@ -18,6 +18,7 @@ from raftkv_node.server.node.state import NodeState
 from raftkv_node.server.request_logs.observer import RequestLogs
 from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.streams.multi_step_calls import ServerStream
+from raftkv_node.store.auth.checks import identified_user
 from raftkv_node.store.errors import (
     TOO_MANY_REQUESTS,
     EtcdError,
@@ -193,7 +194,7 @@ class EventDispatcher:
         elif method == Method.LEASE_KEEP_ALIVE:
             frontend.keep_alives.open(call_id, needs_leader, token)
         elif method == Method.OBSERVE:
-            user = stream.user = node.member.store.accounts.sessions.user_of(token)
+            user = stream.user = identified_user(node.member.store.accounts, token)
             services.elections.observe(
                 ServerStream(call_id, method, node.engine, node.metrics, user), needs_leader, user
             )
@@ -204,6 +205,8 @@ class EventDispatcher:
             )
         else:
             frontend.watches.open(call_id, needs_leader, stream.received_at, token)
+        if (login := services.auth_gate.login_of(method, metadata, token)) is not None:
+            frontend.set_login(call_id, login)
         for event in opening.events:
             self.dispatch(event, stream.received_at)
 

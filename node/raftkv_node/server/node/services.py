@@ -45,6 +45,9 @@ class Services:
         """`signer` is a `SignedTokens` or None. Its module is imported only if tokens are signed."""
         config, multi_step_calls = member.config, frontend.multi_step_calls
         self._metrics = member.metrics
+        self._frontend, self._logger, self._signer = frontend, logger, signer
+        if signer is not None:
+            signer.cluster_id = member.identity.cluster_id
         self.auth_gate = AuthGate(member, admin_token, answers.fail, signer)
         count_rejected = partial(frontend.scheduler.clients.count_rejected, reason=FAIR_SHARE)
         self.passwords = PasswordQueue(workers, count_rejected, frontend.scheduler.queues.cancelled)
@@ -68,6 +71,16 @@ class Services:
         self.corruption.tick(now)
         self.integrity.tick(now)
         self._metrics.password_queue_calls = self.passwords.waiting
+        if self._signer is not None:
+            self._reload_token_key(now)
+
+    def _reload_token_key(self, now: float) -> None:
+        previous_error: str = self._signer.reload_error
+        if self._signer.reload(now):
+            self._logger.info("loaded a new key for auth tokens, which revokes the tokens of the previous key")
+            self._frontend.end_streams_of_signed_tokens()
+        elif self._signer.reload_error not in ("", previous_error):
+            self._logger.warn("keeping the previous key for auth tokens", reason=self._signer.reload_error)
 
 
 def _by_method(*services: UnaryService) -> dict[int, UnaryService]:

@@ -45,7 +45,7 @@ from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.services import follow, prefix_quotas
+from raftkv_node.server.services import follow, password_only, prefix_quotas
 from raftkv_node.server.services.defragmentation import describe_defragmentation
 from raftkv_node.server.services.host import NodeContext
 from raftkv_node.server.services.unary import UnaryService
@@ -405,6 +405,11 @@ class AdminService(UnaryService):
         else:
             follow.list_leases(self._host.member, call, now)
 
+    # -- users ---------------------------------------------------------------------------------------------------------
+
+    def _set_password_only(self, call: Call, request: admin_pb2.SetPasswordOnlyRequest, now: float) -> None:
+        password_only.set_password_only(self._host.member, call, request, now)
+
     # -- quotas --------------------------------------------------------------------------------------------------------
 
     def _set_quota(self, call: Call, request: admin_pb2.Quota, now: float) -> None:
@@ -506,6 +511,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         settings=settings(committed.settings),
         wished_voters=desired_voter_count(desired, committed.ids),
         quotas=[quota.limits for quota in member.store.quotas.ordered],
+        password_only_users=sorted(name for name, user in member.store.accounts.users.items() if user.password_only),
     )
     if response.settings.HasField("restart"):
         response.restart.CopyFrom(response.settings.restart)

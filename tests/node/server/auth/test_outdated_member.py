@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from time import monotonic, sleep
 from typing import Any
-from unittest.mock import Mock, patch
+from unittest.mock import Mock, PropertyMock, patch
 
 import grpc
 import pytest
@@ -66,6 +66,7 @@ CHECKED_AFTER_READ: dict[Method, dict[str, Any]] = {
     Method.FOLLOW: {},
     Method.SET_QUOTA: {"prefix": b"p", "max_keys": 1},
     Method.DELETE_QUOTA: {"prefix": b"p"},
+    Method.SET_PASSWORD_ONLY: {"user": "root", "password_only": True},
 }
 """Writes whose log entry names no caller. They are authorized after a linearizable read."""
 CHECKED_ON_ARRIVAL = {
@@ -126,12 +127,12 @@ class Server:
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[Server]:
-    with stepped_node(tmp_path) as stepped:
+    with stepped_node(tmp_path / "data", f"--auth-token={users.lasting_tokens(tmp_path / 'key')}") as stepped:
         yield Server(stepped)
 
 
 @on_a_fake_engine
-@pytest.mark.parametrize("change", ["auth enable", "user delete", "new password"])
+@pytest.mark.parametrize("change", ["auth enable", "user delete", "new password", "lasting token", "password only"])
 def test_every_write_is_authorized_by_the_changes_that_were_committed_before_it(server: Server, change: str) -> None:
     if change == "auth enable":
         outdated, credentials = server.outdated(Method.AUTH_ENABLE), None
@@ -140,6 +141,16 @@ def test_every_write_is_authorized_by_the_changes_that_were_committed_before_it(
         server.member.store.accounts.sessions.begin(hash_token(b"old"), "former")
         outdated = server.outdated(Method.USER_CHANGE_PASSWORD, certificate_of("root"), name="former")
         credentials = headers({"token": b"old"})
+    elif change == "lasting token":
+        server.call(Method.AUTH_ENABLE)
+        server.member.store.accounts.users["former"].password = b"hash"
+        outdated = server.outdated(Method.USER_CHANGE_PASSWORD, certificate_of("root"), name="former")
+        credentials = headers({"token": server.node._token_signer.sign_lasting("former", b"hash").encode()})
+        assert server.node.user_of(credentials) == "former"
+    elif change == "password only":
+        server.call(Method.AUTH_ENABLE)
+        outdated = server.outdated(Method.SET_PASSWORD_ONLY, certificate_of("root"), user="former", password_only=True)
+        credentials = certificate_of("former")
     else:
         server.call(Method.AUTH_ENABLE)
         outdated = server.outdated(Method.USER_DELETE, certificate_of("root"), name="former")
@@ -179,6 +190,13 @@ def test_a_call_with_the_admin_token_or_one_that_needs_no_quorum_waits_for_no_re
 
 
 @on_a_fake_engine
+def test_l5_no_user_becomes_password_only_before_the_upgrade_is_finalized(server: Server) -> None:
+    with patch.object(type(server.member), "feature_level", PropertyMock(return_value=4)):
+        error = server.error_of(server.send(Method.SET_PASSWORD_ONLY, **WRITES[Method.SET_PASSWORD_ONLY]))
+    assert "finalize the upgrade" in error and not server.member.store.accounts.users["root"].password_only
+
+
+@on_a_fake_engine
 def test_a_member_without_a_leader_rejects_a_call_for_the_leader_at_once(server: Server) -> None:
     server.member.raft._become_follower(server.member.raft.term, 0)
     with patch.object(server.member.reads, "add") as read:
@@ -188,8 +206,10 @@ def test_a_member_without_a_leader_rejects_a_call_for_the_leader_at_once(server:
 
 
 @pytest.mark.slow
-def test_a_paused_follower_forwards_no_change_with_a_revoked_token(tmp_path: Path) -> None:
-    with cluster(tmp_path, 3, "disk", ("--bcrypt-cost=4",)) as running:
+@pytest.mark.parametrize("is_lasting", [False, True])
+def test_a_paused_follower_forwards_no_change_with_a_revoked_token(tmp_path: Path, is_lasting: bool) -> None:
+    tokens = users.lasting_tokens(tmp_path / "key") if is_lasting else "simple"
+    with cluster(tmp_path, 3, "disk", ("--bcrypt-cost=4", f"--auth-token={tokens}")) as running:
         leader = running.leader()
         paused, other = (one for one in running.members if one is not leader)
         root = users.enable(leader)

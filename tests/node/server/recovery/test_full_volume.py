@@ -21,6 +21,7 @@ from raftkv_node.store.errors import NO_SPACE
 
 from tests.support.manual import python_example
 from tests.support.polling import wait_until
+from tests.support.server import users
 from tests.support.server.processes import Cluster, NodeProcess, channel
 from tests.support.server.startup_errors import _read_only_mounts
 from tests.support.server.volumes import VolumeMember, on_volumes
@@ -281,6 +282,17 @@ def test_d27_a_member_keeps_running_when_another_process_fills_its_volume(tmp_pa
         assert member.metric("raftkv_volume_headroom_bytes") == 0
         member.filler.unlink()
         wait_until("successful write", lambda: put(member, b""))
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.long)])
+def test_d26_logins_do_not_use_the_space_that_is_reserved_for_a_compaction(tmp_path: Path, size: int) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES] * size, "disk") as (cluster, members):
+        root = users.enable(cluster.leader())
+        revision = root.kv.Put(rpc_pb2.PutRequest(key=b"k")).header.revision
+        starve(*members)
+        for _ in range(400):
+            token = root.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="pw")).token
+        users.Client(root.member, token).kv.Compact(rpc_pb2.CompactionRequest(revision=revision))
 
 
 @pytest.mark.long

@@ -1,5 +1,6 @@
 //! The requests and responses of plain HTTP, independent of the HTTP version.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 /// Captured request headers in the configured order. `None` if there are none.
@@ -40,8 +41,11 @@ impl Site {
     }
 
     /// Applies the rule of Go's `http.CrossOriginProtection`. Browsers send Sec-Fetch-Site only to https URLs and to
-    /// localhost, but Origin with every POST.
+    /// localhost, but Origin with every POST. A page that DNS rebinding may have served counts as another origin.
     pub fn is_cross_origin(&self) -> bool {
+        if self.origin.as_deref().is_some_and(allows_rebinding) {
+            return true;
+        }
         if let Some(site) = &self.fetch_site {
             return site != b"same-origin" && site != b"none";
         }
@@ -50,6 +54,18 @@ impl Site {
             host.is_none() || host != self.host.as_deref()
         })
     }
+}
+
+/// Whether the owner of an origin's DNS name can point it at this server after a browser has loaded a page from it.
+/// With https, the browser would reject this server's certificate.
+fn allows_rebinding(origin: &[u8]) -> bool {
+    let Some(authority) = origin.strip_prefix(b"http://") else {
+        return false;
+    };
+    let authority = String::from_utf8_lossy(authority);
+    let host = authority.split(':').next().unwrap_or_default();
+    let is_address = host.starts_with('[') || host.parse::<Ipv4Addr>().is_ok();
+    !(is_address || host == "localhost" || host.ends_with(".localhost"))
 }
 
 pub struct HttpReply {
