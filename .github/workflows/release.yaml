@@ -1,4 +1,5 @@
-# Publishes a tag such as v0.3.0 after CI passes: images and charts to GHCR, wheels to a GitHub release.
+# Publishes a tag such as v0.3.0 after CI passes: images and charts to GHCR, wheels to a GitHub release, and the
+# Python client to PyPI.
 name: Release
 
 on:
@@ -92,8 +93,32 @@ jobs:
         with:
           path: dist
           merge-multiple: true
+      - name: Make the links in the client's description absolute
+        run: sed -i "s|](\.\./|]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/|g" client/README.md
       - run: make pure-wheels
+      - uses: actions/upload-artifact@v7
+        with:
+          name: client
+          path: dist/raftkv_client-*.whl
+          overwrite: true
       - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}
         run: gh release create "$GITHUB_REF_NAME" dist/*.whl --verify-tag --notes "See CHANGELOG.md."
+      - name: Report that PyPI is not configured
+        if: vars.PUBLISH_CLIENT_TO_PYPI != 'true'
+        run: echo "::notice::The Python client was not published to PyPI. CONTRIBUTING.md describes how to enable that."
+
+  pypi: # This job runs none of the repository's code, because it may publish.
+    needs: release
+    if: vars.PUBLISH_CLIENT_TO_PYPI == 'true'
+    runs-on: ubuntu-24.04
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v8
+        with:
+          name: client
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1

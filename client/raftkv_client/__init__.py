@@ -4,9 +4,9 @@
 wrappers. Each operation is implemented once, as a "flow": a generator that yields I/O steps and does no I/O itself (see
 `steps`).
 
-`members` selects the member for each request and decides on retries. `watching`, `caching`, `leases` and `locks`
-implement the features that outlive a single request. `threads` and `tasks` execute the steps on the pool in `channels`.
-`iterators` releases the stream of an `async for` loop that was left.
+`members` selects the member for each request and decides on retries, and `logins` obtains the token. `watching`,
+`caching`, `leases` and `locks` implement the features that outlive a single request. `threads` and `tasks` execute the
+steps on the pool in `channels`. `iterators` releases the stream of an `async for` loop that was left.
 """
 
 from raftkv_client.client import Cache, Client, Leaders, Leadership, Lease, Lock, Watch

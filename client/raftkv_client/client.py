@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Self
 
 from raftkv_client import keys, leases, pages, requests
+from raftkv_client.arguments import check_callback
 from raftkv_client.bindings import Binding
 from raftkv_client.caching import CacheKeeper
 from raftkv_client.connections import Tls, targets
@@ -76,7 +77,7 @@ class Client:
         """
         binding = Binding(directory)
         client = cls(binding.uri, tls=binding.tls, timeout=timeout, observer=observer)
-        client._members.read_credentials = binding.credentials
+        client._members.login.read_credentials = binding.credentials
         return client
 
     def __enter__(self) -> Self:
@@ -97,6 +98,10 @@ class Client:
     def endpoint(self) -> str:
         """The address of the member that currently receives this client's requests."""
         return self._endpoints[self._members.current]
+
+    def ping(self, *, timeout: float | None = None) -> bool:
+        """Returns True if the cluster serves this client, and raises Error otherwise. It reads no key."""
+        return self._threads.run(self._members.send(requests.ping(), timeout))
 
     def get(
         self, key: Data, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
@@ -119,7 +124,7 @@ class Client:
         total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys that start with `prefix`, read at a single revision. An empty prefix matches every key."""
-        first = as_bytes(prefix)
+        first = as_bytes(prefix, "the prefix")
         return self.get_range(
             first or b"\0",
             prefix_end(first),
@@ -144,7 +149,7 @@ class Client:
         total_timeout: float | None = None,
     ) -> Range:
         """Returns all keys from `first` (inclusive) to `end` (exclusive), read at a single revision."""
-        span = pages.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
+        span = pages.Span(as_bytes(first, "first"), as_bytes(end, "end"), limit, revision, serializable, keys_only)
         return self._threads.run(pages.get_range(self._members, span, timeout, TotalTimeout(total_timeout)))
 
     def put(
@@ -159,7 +164,7 @@ class Client:
 
     def delete_prefix(self, prefix: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
         """Atomically deletes all keys that start with `prefix`."""
-        first = as_bytes(prefix)
+        first = as_bytes(prefix, "the prefix")
         request = requests.delete(first or b"\0", prefix_end(first), previous)
         return self._threads.run(self._members.send(request, timeout))
 
@@ -168,11 +173,14 @@ class Client:
         return self._threads.run(keys.create(self._members, key, value, lease, timeout))
 
     def replace(
-        self, key: Data, value: Data, revision: int, *, lease: LeaseId = 0, timeout: float | None = None
+        self, key: Data, value: Data, revision: int, *, lease: LeaseId | None = None, timeout: float | None = None
     ) -> int | None:
         """Writes a key only if its `mod_revision` equals `revision`.
 
         Returns the revision of the write, or None if the key has changed.
+
+        Raises:
+            Error: if the key has a lease and `lease` is unset. Pass a lease, or 0 to make the key permanent.
         """
         return self._threads.run(keys.replace(self._members, key, value, revision, lease, timeout))
 
@@ -218,21 +226,34 @@ class Client:
 
         Without `timeout`, the watch runs indefinitely. With `timeout`, it raises DeadlineExceeded after that many
         seconds.
+
+        Raises:
+            Error: if `start_revision` is 0, and no member creates the watch within the client's timeout.
         """
         resumable = ResumableWatch(self._members, as_bytes(key), b"", start_revision, previous, timeout)
-        return Watch(self._threads, resumable)
+        return self._start(resumable, start_revision)
 
     def watch_prefix(
         self, prefix: Data, *, start_revision: int = 0, previous: bool = False, timeout: float | None = None
     ) -> Watch:
         """Returns a watch on all keys that start with `prefix`. The other parameters are those of `watch`."""
-        first = as_bytes(prefix)
+        first = as_bytes(prefix, "the prefix")
         span = first or b"\0", prefix_end(first)
-        return Watch(self._threads, ResumableWatch(self._members, *span, start_revision, previous, timeout))
+        return self._start(ResumableWatch(self._members, *span, start_revision, previous, timeout), start_revision)
+
+    def _start(self, resumable: ResumableWatch, start_revision: int) -> Watch:
+        """Returns the watch once its first revision is known."""
+        try:
+            if not start_revision:
+                self._threads.run(resumable.open())
+        except BaseException:
+            resumable.close()
+            raise
+        return Watch(self._threads, resumable)
 
     def cache(self, prefix: Data, *, total_timeout: float | None = None) -> Cache:
         """Returns a local copy of the keys that start with `prefix`. `total_timeout` limits the time to open it."""
-        keeper = CacheKeeper(self._members, as_bytes(prefix), threading.RLock())
+        keeper = CacheKeeper(self._members, as_bytes(prefix, "the prefix"), threading.RLock())
         return Cache(self._threads, keeper, total_timeout)
 
     def grant(self, ttl: int, *, timeout: float | None = None) -> int:
@@ -299,8 +320,8 @@ class Watch:
     """An iterator over watch events.
 
     The watch reconnects automatically when a member or a connection fails, without losing or repeating events. It
-    starts when it is entered as a context manager or when the first event is requested. Iteration raises Compacted if
-    the watch has to resume from a revision that has been compacted, or if a restore has lowered the cluster's revision.
+    covers every change after the call that has returned it. Iteration raises Compacted if the watch has to resume from
+    a revision that has been compacted, or if a restore has lowered the cluster's revision.
     """
 
     def __init__(self, threads: Threads, resumable: ResumableWatch) -> None:
@@ -365,6 +386,9 @@ class Cache:
     def get(self, key: Data) -> KeyValue | None:
         """Returns the cached key, or None if it does not exist. Raises ValueError for a key outside the prefix."""
         return self._keeper.get(key)
+
+    def __contains__(self, key: Data) -> bool:
+        return self.get(key) is not None
 
     def snapshot(self) -> Snapshot:
         """Returns all cached keys at one revision. The first call after a change copies the mapping."""
@@ -446,6 +470,7 @@ class Lease:
     ) -> None:
         self._threads = threads
         self._keeper = keeper
+        check_callback("on_lost", on_lost)
         self._on_lost = on_lost
         self._total_timeout = total_timeout
         self._changed = threading.Condition()
@@ -540,7 +565,7 @@ class Lock:
 
     @property
     def lost(self) -> threading.Event:
-        """An event that is set if the lease is lost or the lock's key is deleted while the lock is held."""
+        """An event that is set if the lease is lost or the lock's key is deleted or overwritten, before the release."""
         return self.lease.lost
 
     def __enter__(self) -> Self:

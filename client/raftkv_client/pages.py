@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from statistics import fmean
 
 from raftkv_client import requests
+from raftkv_client.arguments import check_flags, check_numbers
 from raftkv_client.deadlines import TotalTimeout
 from raftkv_client.errors import RESPONSE_TOO_LARGE, Compacted, Error
 from raftkv_client.members import Members
@@ -43,6 +44,10 @@ class Span:
     revision: int = 0
     serializable: bool = False
     keys_only: bool = False
+
+    def __post_init__(self) -> None:
+        check_numbers(limit=self.limit, revision=self.revision)
+        check_flags(serializable=self.serializable, keys_only=self.keys_only)
 
 
 def _page_keys(kvs: list[KeyValue]) -> int:

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
+from raftkv_client.arguments import check_flags, check_numbers
 from raftkv_client.protocol import message
 from raftkv_client.transactions import Txn, TxnResult, only_reads, txn_message
 from raftkv_client.values import Data, Deleted, Event, KeyValue, LeaseId, Range, Written, as_bytes, lease_id
@@ -90,11 +91,14 @@ def header(key: bytes) -> Request[Any]:
 
 
 def put(key: Data, value: Data, lease: LeaseId, previous: bool) -> Request[Written]:
-    body = message("PutRequest")(key=as_bytes(key), value=as_bytes(value), lease=lease_id(lease), prev_kv=previous)
+    check_flags(previous=previous)
+    stored = as_bytes(value, "the value")
+    body = message("PutRequest")(key=as_bytes(key), value=stored, lease=lease_id(lease), prev_kv=previous)
     return Request("KV/Put", body, _written, writes=True)
 
 
 def delete(key: bytes, end: bytes, previous: bool) -> Request[Deleted]:
+    check_flags(previous=previous)
     body = message("DeleteRangeRequest")(key=key, range_end=end, prev_kv=previous)
     return Request("KV/DeleteRange", body, _deleted, writes=True)
 
@@ -109,6 +113,7 @@ def grant(ttl: int) -> Request[tuple[int, int]]:
 
     The request is safe to retry. If a response is lost, the unused lease has no keys and expires.
     """
+    check_numbers(ttl=ttl)
     body = message("LeaseGrantRequest")(TTL=ttl)
     return Request("Lease/LeaseGrant", body, lambda response: (response.ID, response.TTL), repeatable=True, brief=True)
 
@@ -132,6 +137,12 @@ def time_to_live(lease: int) -> Request[int]:
     """Builds a LeaseTimeToLive request, whose result is the remaining seconds, or is negative for a missing lease."""
     body = message("LeaseTimeToLiveRequest")(ID=lease)
     return Request("Lease/LeaseTimeToLive", body, lambda response: int(response.TTL), repeatable=True, brief=True)
+
+
+def ping() -> Request[bool]:
+    """Builds a linearizable MemberList request, which needs a login and a majority, but no permission."""
+    body = message("MemberListRequest")(linearizable=True)
+    return Request("Cluster/MemberList", body, lambda response: True, repeatable=True, brief=True)
 
 
 def authenticate(name: str, password: str) -> Request[str]:

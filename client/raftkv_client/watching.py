@@ -11,6 +11,7 @@ from collections import deque
 from enum import Enum, auto
 from typing import Any, Self
 
+from raftkv_client.arguments import check_flags, check_numbers
 from raftkv_client.errors import COMPACTED, Compacted, DeadlineExceeded, Error, PermissionDenied, Unavailable, error_of
 from raftkv_client.forks import Owner
 from raftkv_client.members import Members, backoff_seconds
@@ -51,6 +52,8 @@ class ResumableWatch:
         previous: bool = False,
         timeout: float | None = None,
     ) -> None:
+        check_numbers(start_revision=start_revision)
+        check_flags(previous=previous)
         self._members = members
         self._create_fields = {"key": key, "range_end": end, "prev_kv": previous, "progress_notify": True}
         self._key = key
@@ -195,10 +198,7 @@ class ResumableWatch:
         except (Unavailable, DeadlineExceeded) as error:
             raise Failure("UNAVAILABLE", str(error)) from None
         except PermissionDenied as error:
-            if self._members.read_credentials is None or not self._highest_revision:
-                raise
-            # The watch, or the read that it continues, has worked before. The kubelet updates a Secret with a delay.
-            raise Failure("UNAVAILABLE", str(error)) from None
+            raise Failure(error.code, str(error)) from None
         now = time.monotonic()
         left = None if self._deadline is None else max(0.0, self._deadline - now)
         create = message("WatchCreateRequest")(start_revision=self._next, **self._create_fields)
@@ -280,8 +280,11 @@ class ResumableWatch:
             raise DeadlineExceeded("the watch timed out", "DEADLINE_EXCEEDED")
         self._failures += 1
         login = self._members.should_reauthenticate(failure.text, self._metadata)
-        retry = login or failure.code in _RECONNECT_CODES or failure.text == _BUSY
-        if retry and not login:
+        # The watch, or the read that it continues, has worked before. The kubelet updates a Secret with a delay.
+        awaits_secret = self._highest_revision > 0 and self._members.login.may_succeed_later(failure)
+        is_unavailable = failure.code in _RECONNECT_CODES or failure.text == _BUSY
+        retry = login or awaits_secret or is_unavailable
+        if is_unavailable and not login:
             self._members.fail_over_from(self.member)
         if not retry or (open_deadline is not None and now >= open_deadline):
             raise error_of(failure)

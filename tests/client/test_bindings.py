@@ -88,7 +88,7 @@ def test_files_with_byte_order_marks_and_line_ends_give_the_password_that_the_op
     client = Client.from_binding(write_binding(tmp_path, **{name: f"\ufeff{text}\r\n" for name, text in files.items()}))
     secret = {"data": {"password": base64.b64encode((tmp_path / "password").read_bytes())}}
     assert client.endpoint == "demo:2379"
-    assert client._members.read_credentials() == ("app", connection_secret.password_in(secret))
+    assert client._members.login.read_credentials() == ("app", connection_secret.password_in(secret))
 
 
 @pytest.mark.parametrize("name", ["uri", "username", "password"])

@@ -95,10 +95,13 @@ def test_misuse_of_a_cache_raises_an_error(connect, fake):
 
 
 @pytest.mark.parametrize("closed", ["cache", "client"])
-def test_closing_stops_the_cache_without_a_warning(connect, fake, closed, caplog):
+def test_closing_stops_the_cache_and_only_the_first_later_read_logs_a_warning(connect, fake, closed, caplog):
     fake.keys = [b"k"]
     with connect(fake.endpoint) as client, client.cache("") as cache:
+        assert "k" in cache and b"k" in cache and "other" not in cache
         (cache if closed == "cache" else client).close()
-        assert not cache.connected and cache.get("k")
         wait_until("the thread's exit", lambda: all(one.name != "raftkv-cache" for one in threading.enumerate()))
-    assert not caplog.messages
+        assert not cache.connected and not caplog.messages
+        assert cache.get("k") and cache.snapshot() and "k" in cache
+    (warning,) = caplog.messages
+    assert warning.startswith("the cache of b'' is read after it or its client was closed")

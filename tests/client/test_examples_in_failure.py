@@ -55,7 +55,8 @@ with_each_sequence = pytest.mark.parametrize(
 
 def run(three, client, fragment, before="", inject=None):
     """Runs an example of the README, and calls `inject` before the line that contains `before`."""
-    lines = python_example(README, fragment).replace("demo:2379", ",".join(endpoints(three))).splitlines()
+    source = python_example(README, fragment)
+    lines = source.replace('.from_binding("/bindings/demo")', f"({endpoints(three)})").splitlines()
     if inject:
         ((index, line),) = [(index, line) for index, line in enumerate(lines) if before in line]
         lines.insert(index, line[: len(line) - len(line.lstrip())] + "inject()")

@@ -69,6 +69,38 @@ def test_create_replace_and_remove_fail_if_the_key_has_changed(client: Client) -
     assert client.get("swap") is None
 
 
+def test_replace_changes_the_lease_of_a_key_only_if_the_call_states_it(connect, three: Cluster, client: Client) -> None:
+    lease = client.grant(600)
+    written = client.put("job", "new", lease=lease).revision
+    with connect(endpoints(three)) as user:
+        with pytest.raises(Error, match=r"b'job' has a lease.*lease= to keep it, or pass lease=0") as raised:
+            user.replace("job", "running", written)
+        assert not raised.value.may_have_happened and user.get("job").mod_revision == written
+        assert user.replace("job", "running", written - 1) is None, "a conflict is no error"
+        kept = user.replace("job", "running", written, lease=lease)
+        assert user.get("job").lease == lease
+        permanent = user.replace("job", "done", kept, lease=0)
+        assert user.get("job").lease == 0 and user.replace("job", "archived", permanent)
+        assert user.replace("missing", "created", 0)
+
+
+def test_in_finds_a_key_or_a_key_value_in_a_range(connect, three: Cluster, client: Client) -> None:
+    client.txn(then=[Put(key, "") for key in ("a", "ab", "aé")])
+    with connect(endpoints(three)) as user:
+        found = user.get_prefix("a")
+    assert all(item in found for item in ("a", b"ab", "aé", client.get("a")))
+    assert not any(item in found for item in ("", "aa", "b", None))
+
+
+def test_an_exception_of_the_observer_is_logged_once_and_changes_no_result(connect, three, client, caplog) -> None:
+    with connect(endpoints(three), observer=lambda *_: 1 / 0) as user:
+        assert user.put("k", "v").revision == user.get("k").mod_revision
+        with pytest.raises(Error, match="key is not provided"):
+            user.put("", "v")
+    (record,) = caplog.records
+    assert "the observer failed for KV/Put" in record.getMessage() and record.exc_info[0] is ZeroDivisionError
+
+
 def test_concurrent_modify_calls_lose_no_update(client: Client) -> None:
     def count() -> None:
         for _ in range(20):

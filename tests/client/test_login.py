@@ -12,8 +12,10 @@ from raftkv_client import Client, DeadlineExceeded, PermissionDenied, Tls, Unava
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.client.clusters import endpoints, make_member, members
+from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
+from tests.support.polling import wait_until
 from tests.support.server.processes import Cluster, channel
 
 
@@ -69,6 +71,36 @@ def test_client_logs_in_again_after_a_member_restart(guarded: Cluster) -> None:
         root.get("kept")
         root.put("kept", "2")
         assert next(watch).kv.value == b"2"
+
+
+def test_ping_requires_a_login_but_no_permission(connect, guarded: Cluster) -> None:
+    with connect(endpoints(guarded), user="reader", password="reader's") as reader:
+        assert reader.ping() is True
+    with connect(endpoints(guarded), user="reader", password="wrong") as wrong, pytest.raises(PermissionDenied):
+        wrong.ping()
+
+
+@pytest.mark.slow
+def test_ping_fails_without_a_majority(connect, tmp_path: Path) -> None:
+    with members(tmp_path, 2) as pair, connect(endpoints(pair)) as client:
+        assert client.ping()
+        pair.members[1].kill()
+        with pytest.raises((Unavailable, DeadlineExceeded)):
+            client.ping(timeout=0.3)
+
+
+@pytest.mark.slow
+def test_an_error_explains_that_only_one_side_uses_tls(connect, guarded: Cluster, tmp_path: Path) -> None:
+    def explains(client, text: str) -> bool:
+        with pytest.raises((Unavailable, DeadlineExceeded)) as raised:
+            client.put("k", "v", timeout=0.3)
+        return text in str(raised.value) and not raised.value.may_have_happened
+
+    with secure_cluster(tmp_path, 1) as secure:
+        with connect(endpoints(secure)) as client:
+            wait_until("the remedy", lambda: explains(client, "probably requires TLS: use Client.from_binding()"))
+        with connect(endpoints(guarded), tls=secure.tls) as client:
+            wait_until("the remedy", lambda: explains(client, "probably serves plaintext"))
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
-from raftkv_client import Error, KeyValue
+from raftkv_client import Error, KeyValue, LeaseLost
 from raftkv_client.leases import LeaseKeeper
 from raftkv_client.members import Members
 from raftkv_client.protocol import message
@@ -27,6 +27,46 @@ def test_a_leader_whose_key_is_deleted_is_lost(connect, three, client, change, c
             client.put(first.key, "", lease=first.lease.id)
         wait_until("the warning", lambda: f"the key {first.key!r} of its lock or election was deleted" in caplog.text)
         assert first.lost.is_set()
+
+
+@pytest.mark.parametrize("noticed_by", ["renewal", "release"])
+def test_a_leader_whose_key_is_overwritten_is_lost_and_its_release_unblocks_the_election(
+    connect, three, client, noticed_by, caplog, monkeypatch
+):
+    for name in ("RENEWALS_PER_TTL", "LOCK_RENEWALS_PER_TTL") if noticed_by == "renewal" else ():
+        monkeypatch.setattr(f"raftkv_client.leases.{name}", 2000)
+    with connect(endpoints(three)) as user:
+        with user.elect("office", "first", ttl=600) as first:
+            user.put(first.key, "a plain put")
+            reason = f"the key {first.key!r} of its lock or election was overwritten"
+            with pytest.raises(LeaseLost, match=reason):
+                first.proclaim("too late")
+            if noticed_by == "renewal":
+                wait_until("the loss", first.lost.is_set)
+        assert first.lost.is_set() and reason in caplog.text
+        with user.elect("office", "second", timeout=0) as second:
+            assert second.fence > first.fence
+        assert not second.lost.is_set()
+
+
+def test_a_waiter_whose_key_is_overwritten_does_not_acquire_the_lock_and_deletes_the_key(connect, three, client):
+    with ThreadPoolExecutor() as threads, connect(endpoints(three)) as user:
+        with client.lock("l"):
+            waiter = user.lock("l", timeout=TIMEOUT_SECONDS)
+            waiting = threads.submit(waiter.acquire)
+            wait_until("the waiter's watch", lambda: watchers(three))
+            client.put(waiter.key, "")
+        with pytest.raises(LeaseLost, match=f"the key {waiter.key!r} of its lock or election was overwritten"):
+            waiting.result(TIMEOUT_SECONDS)
+        assert not client.get_prefix("l/")
+
+
+def test_a_data_key_with_a_lease_is_not_returned_as_the_leader(connect, three, client):
+    with connect(endpoints(three)) as user:
+        user.put("jobs/1", "data", lease=user.grant(600))
+        for call in (lambda: user.leader("jobs"), lambda: next(user.leaders("jobs"))):
+            with pytest.raises(Error, match="the key b'jobs/1' is not named after its lease"):
+                call()
 
 
 def test_the_event_lost_is_true_only_while_it_is_set(connect, fake):

@@ -119,10 +119,10 @@ def test_the_check_for_a_restore_is_repeated_until_its_read_succeeds(connect, fa
 
 
 def test_an_observer_of_an_election_reads_the_leader_again_after_a_restore(connect, fake):
-    fake.keys = [b"e/old"]
+    fake.keys = [b"e/old/ab"]
     with ThreadPoolExecutor() as threads, connect(fake.endpoint) as client, client.leaders("e") as leaders:
-        assert next(leaders).key == b"e/old"
-        fake.keys, fake.revision = [b"e/restored"], 2
-        assert threads.submit(next, leaders).result(30).key == b"e/restored"
+        assert next(leaders).key == b"e/old/ab"
+        fake.keys, fake.revision = [b"e/restored/ab"], 2
+        assert threads.submit(next, leaders).result(30).key == b"e/restored/ab"
         threads.submit(next, leaders)
         wait_until("the new watch", lambda: leaders.connected)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.client.clusters import endpoints, watchers
+from tests.support.client.clusters import for_cluster, watchers
 from tests.support.manual import ROOT, python_example
 from tests.support.polling import wait_until
 
@@ -20,8 +20,14 @@ RECIPES = "docs/python-recipes.md"
 ENVIRONMENT = {"PYTHONPATH": str(ROOT / "client"), "PATH": f"{Path(sys.executable).parent}:{os.defpath}"}
 
 
-def test_the_pytest_fixture_runs_a_member(tmp_path):
-    (tmp_path / "test_example.py").write_text(python_example(RECIPES, "pytest.fixture"))
+def test_the_pytest_fixture_runs_a_member_that_requires_tls_and_the_login(tmp_path):
+    anonymous = """
+def test_an_anonymous_client_is_rejected(binding):
+    from raftkv_client import PermissionDenied, Tls
+    with pytest.raises(PermissionDenied, match="user name is empty"):
+        Client((binding / "uri").read_text(), tls=Tls(binding / "ca.crt")).get("k")
+"""
+    (tmp_path / "test_example.py").write_text(python_example(RECIPES, "pytest.fixture") + anonymous)
     command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", f"--basetemp={tmp_path / 'tmp'}"]
     subprocess.run(command, cwd=tmp_path, env=ENVIRONMENT, timeout=120, check=True)
 
@@ -29,7 +35,7 @@ def test_the_pytest_fixture_runs_a_member(tmp_path):
 @pytest.mark.parametrize("flags", [[], pytest.param(["--preload"], marks=pytest.mark.long)])
 def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for_a_lock(three, client, tmp_path, flags):
     (tmp_path / "gunicorn.conf.py").write_text(python_example(RECIPES, "init_gevent"))
-    source = python_example(RECIPES, "start_response").replace("demo:2379", ",".join(endpoints(three)))
+    source = for_cluster(python_example(RECIPES, "start_response"), three, tmp_path)
     write = "            if not client.txn("
     hook = "            exec(unquote(environ['QUERY_STRING']))\n"  # The query injects a failure before the write.
     (tmp_path / "service.py").write_text("from urllib.parse import unquote\n" + source.replace(write, hook + write))
@@ -66,13 +72,13 @@ def test_a_gevent_worker_serves_requests_and_renews_its_lease_while_it_waits_for
 def test_a_forkserver_pool_works_beside_an_open_cache(three, client, tmp_path):
     client.put("config/colour", "blue")
     script = tmp_path / "pool.py"
-    script.write_text(python_example(RECIPES, "forkserver").replace("demo:2379", ",".join(endpoints(three))))
+    script.write_text(for_cluster(python_example(RECIPES, "forkserver"), three, tmp_path))
     assert subprocess.check_output([sys.executable, script], env=ENVIRONMENT, timeout=120) == b"[b'blue']\n"
 
 
 def test_a_starlette_service_keeps_no_watch_or_lock_of_a_disconnected_browser(three, client, tmp_path):
     """The garbage collector is disabled, because a service with a large heap runs a full collection only rarely."""
-    source = python_example(RECIPES, "Starlette(").replace("demo:2379", ",".join(endpoints(three)))
+    source = for_cluster(python_example(RECIPES, "Starlette("), three, tmp_path)
     (tmp_path / "service.py").write_text(
         f"import gc\ngc.disable()\n{source}".replace('report")', 'report", ttl=600)', 1)
     )

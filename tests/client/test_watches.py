@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import grpc
 import pytest
-from raftkv_client import Client, Compacted, DeadlineExceeded, aio
+from raftkv_client import Client, Compacted, DeadlineExceeded, Unavailable, aio
 from raftkv_client.protocol import message
 
 from tests.support.client.clusters import compact, endpoints
@@ -45,6 +45,22 @@ def test_events_have_type_value_revision_and_previous_value(client: Client) -> N
     ]
     assert [one.previous.value if one.previous else None for one in events] == [None, b"1", b"2", b"x"]
     assert (events[0].kv.mod_revision, events[3].kv.mod_revision) == (first, gone)
+
+
+def test_a_threaded_watch_covers_every_write_after_its_call(client: Client) -> None:
+    for watch in (client.watch("k", timeout=30), client.watch_prefix("k", timeout=30)):
+        assert watch.connected
+        written = client.put("k", "v")
+        assert written.revision in (event.kv.mod_revision for event in watch)
+        watch.close()
+
+
+def test_during_an_outage_only_a_watch_without_a_start_revision_raises_from_its_call(fake) -> None:
+    fake.failing["Watch"] = grpc.StatusCode.UNAVAILABLE, "etcdserver: no leader"
+    with Client(fake.endpoint, timeout=0.05) as client:
+        assert not client.watch("k", start_revision=7).connected
+        with pytest.raises(Unavailable, match="no leader"):
+            client.watch("k")
 
 
 def test_watch_resumes_after_its_member_is_killed(three: Cluster, client: Client, watcher: Client) -> None:

@@ -40,6 +40,9 @@ class Blocking:
     def __exit__(self, *error: object) -> None:
         self.__aexit__(*error)
 
+    def __contains__(self, item: object) -> bool:
+        return item in self._subject
+
     def __next__(self) -> Any:
         return self.__anext__()
 

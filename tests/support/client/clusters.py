@@ -44,7 +44,7 @@ def for_cluster(example: str, under_test: Cluster, directory: Path) -> str:
     """Returns an example of the manual with the cluster's endpoints, and with a Secret below `directory`."""
     uri = ",".join(f"http://{endpoint}" for endpoint in endpoints(under_test))
     binding = write_binding(directory / "binding", uri=uri, username="app", password="unused")
-    return example.replace("demo:2379", uri).replace("/bindings/demo", str(binding))
+    return example.replace("/bindings/demo", str(binding))
 
 
 def watchers(under_test: Cluster) -> int:

@@ -16,7 +16,7 @@ from tests.support.engine.certificates import CertificateAuthority
 from tests.support.machine import free_ports
 
 
-class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServicer):
+class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServicer, services.AuthServicer):
     """Every transaction fails its comparison. A method in `failing` returns that error, and one in `hanging` hangs."""
 
     def __init__(self) -> None:
@@ -28,6 +28,8 @@ class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServ
         self.hanging: set[str] = set()
         self.calls: Counter[str] = Counter()
         self.reads: list[pb.RangeRequest] = []
+        self.start_revisions: list[int] = []
+        self.password = ""
         self.client_name = b""
         self._responses: queue.SimpleQueue = queue.SimpleQueue()
 
@@ -35,6 +37,7 @@ class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServ
         self.server = server = grpc.server(ThreadPoolExecutor(8))
         services.add_KVServicer_to_server(self, server)
         services.add_WatchServicer_to_server(self, server)
+        services.add_AuthServicer_to_server(self, server)
         services.add_LeaseServicer_to_server(self, server)
         if ca is None:
             server.add_insecure_port(self.endpoint)
@@ -56,6 +59,9 @@ class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServ
 
     def close_watch(self) -> None:
         self._responses.put(None)
+
+    def fail_watch(self, code: grpc.StatusCode, text: str) -> None:
+        self._responses.put((code, text))
 
     def _header(self, lag=0):
         return {"cluster_id": self.cluster_id, "revision": self.revision - lag}
@@ -81,10 +87,18 @@ class FakeMember(services.KVServicer, services.WatchServicer, services.LeaseServ
 
     def Watch(self, requests, context):
         self._begin("Watch", context)
+        self.start_revisions.append(next(requests).create_request.start_revision)
         responses = self._responses = queue.SimpleQueue()
         if context.add_callback(lambda: responses.put(None)):
             yield pb.WatchResponse(header=self._header(self.lag), created=True)
-            yield from iter(responses.get, None)
+            for response in iter(responses.get, None):
+                yield context.abort(*response) if isinstance(response, tuple) else response
+
+    def Authenticate(self, request, context):
+        if request.password != self.password:
+            text = "etcdserver: authentication failed, invalid user ID or password"
+            context.abort(grpc.StatusCode.INVALID_ARGUMENT, text)
+        return pb.AuthenticateResponse(token=request.password)
 
     def LeaseGrant(self, request, context):
         self._begin("LeaseGrant", context)
