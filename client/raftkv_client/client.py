@@ -227,8 +227,8 @@ class Client:
         Without `timeout`, the watch runs indefinitely. With `timeout`, it raises DeadlineExceeded after that many
         seconds.
 
-        Raises:
-            Error: if `start_revision` is 0, and no member creates the watch within the client's timeout.
+        With threads and without `start_revision`, this call waits until a member has created the watch, and raises
+        Error after the client's timeout. With asyncio, the watch starts when it is entered, or at its first wait.
         """
         resumable = ResumableWatch(self._members, as_bytes(key), b"", start_revision, previous, timeout)
         return self._start(resumable, start_revision)

@@ -35,13 +35,10 @@ def test_releasing_a_lock_while_waiting_for_it_aborts_the_acquisition(client):
 
 
 def test_exception_during_a_renewal_marks_the_lease_as_lost(three, monkeypatch):
-    def observer(method, *_):
-        if method == "Lease/LeaseKeepAlive" and threading.current_thread().name.startswith("raftkv-lease"):
-            raise ZeroDivisionError
-
+    monkeypatch.setattr("raftkv_client.leases.LeaseKeeper._renew", lambda *_: 1 / 0)
     reported, called = threading.Event(), threading.Event()
     monkeypatch.setattr(threading, "excepthook", lambda _: reported.set())
-    with Client(endpoints(three), observer=observer) as client, client.lease(5, on_lost=called.set) as lease:
+    with Client(endpoints(three)) as client, client.lease(5, on_lost=called.set) as lease:
         assert reported.wait(30) and called.is_set() and lease.lost.is_set()
 
 
