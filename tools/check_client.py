@@ -11,6 +11,7 @@ import argparse
 import os
 import re
 import shutil
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -65,11 +66,13 @@ def copy_tests(target: Path) -> None:
 
 def install(version: str, wheel: Path, environment: Path, copy: Path) -> Path:
     """Creates an environment with the wheel and the packages that the tests import. Returns its interpreter."""
-    run(installed(f"python={version}") / "python3", "-m", "venv", "--without-pip", environment, directory=copy)
+    run(installed(f"python={version}") / "python3", "-m", "venv", environment, directory=copy)
     python = environment / "bin" / "python"
-    pip = (sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--no-compile")
+    pip = (python, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", "--no-compile")
     locks = ("--constraint", ROOT / "requirements.lock", "--requirement", ROOT / "requirements-runtime.lock")
-    run(*pip, *locks, wheel, *TEST_PACKAGES, directory=copy)
+    # conda-forge's Python ignores the system's CAs, which a package mirror may require.
+    trusted = {"SSL_CERT_FILE": path} if (path := ssl.get_default_verify_paths().cafile) else {}
+    run(*pip, *locks, wheel, *TEST_PACKAGES, directory=copy, **trusted)
     (site,) = environment.glob(f"lib/python{version}/site-packages")
     (site / "members.pth").write_text("".join(f"{copy / name}\n" for name in ("node", "operator", "playground")))
     (environment / "bin" / "raftkv").symlink_to(Path(sys.executable).with_name("raftkv"))

@@ -35,6 +35,7 @@ async def requests(client):
     await client.put("data/k", "v")
     await client.modify("data/k", lambda _: "w")
     await client.txn(then=[Put("data/k", "x")])
+    await client.ping()
     await client.get("data/k")
     await client.get_prefix("data/")
     await client.get_range("data/a", "data/z")
