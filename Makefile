@@ -268,6 +268,11 @@ test-rust: binaries
 package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 
+## Run the Python client's tests on its wheel, outside the checkout, on the oldest and the newest supported Python.
+## ONLY=VERSION. CLIENT_TESTS=etcd runs them against etcd.
+test-client-wheel: venv
+	$(BIN)/python -m tools.check_client $(if $(ONLY),--python $(ONLY)) $(OR_SKIP)
+
 ## Follow the README on several kinds of hosts, from a tarball of HEAD. This requires the package runsc.
 ## ONLY=docker,small,nobarrier,gvisor,windows,arm64,oldrust,python
 test-fresh-machine: venv
