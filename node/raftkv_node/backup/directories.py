@@ -20,7 +20,7 @@ from .archive.segments import Damaged, Newer
 from .errors import SnapshotFileError
 from .etcd_file import SnapshotFile
 from .keys import KeyFile, WrongKey
-from .newest import NothingToRestore, choose, unreadable
+from .newest import NothingToRestore, choose, choose_for_copy, unreadable
 from .owners import Owner
 from .packing import Undecodable
 from .sources import Digest, holds_archive, open_source
@@ -59,12 +59,16 @@ def _is_object(parent: str, name: str) -> bool:
 
 @contextmanager
 def open_newest(
-    place: str, owner: Owner, keys: KeyFile | None, digest: Digest
+    place: str, owner: Owner, target: Owner | None, keys: KeyFile | None, digest: Digest
 ) -> Iterator[tuple[SnapshotFile | PastState, int]]:
-    """Yields the owner's newest state in a directory, and the highest revision there. See `choose` for errors."""
+    """Yields the owner's newest state in a directory, and the highest revision there. See `choose` for errors.
+
+    `target` is the cluster that receives the state.
+    """
     backups, shown = inventory.read(place), open_storage(place).place
     try:
-        chosen = choose(shown, backups, owner, time())
+        is_copy = target != owner
+        chosen = choose_for_copy(shown, backups, owner, target) if is_copy else choose(shown, backups, owner, time())
     except NothingToRestore:
         _reject_wrong_level(place, owner)
         raise

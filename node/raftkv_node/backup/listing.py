@@ -13,11 +13,12 @@ from raftkv_node.remote.flags import Default
 from . import inventory
 from .archive.catalogue import format_time
 from .command import run_command
-from .newest import current_histories
+from .newest import current_histories, namesakes
 from .owners import owner_from
 from .stored import matching, write_result
 
 MAX_RESULT_CLUSTERS: Final = 8
+MAX_RESULT_NAMESAKES: Final = 1
 _COLUMNS: Final = ("name", "time", "revision", "namespace", "cluster_name", "cluster_id")
 
 
@@ -30,14 +31,15 @@ def _list(args: argparse.Namespace) -> None:
     if not isinstance(args.match, Default):
         _list_names(args)
         return
-    owner = owner_from(args)
-    backups = [backup for backup in inventory.read(args.folder) if owner in (None, backup.owner)]
+    owner, everything = owner_from(args), inventory.read(args.folder)
+    backups = [backup for backup in everything if owner in (None, backup.owner)]
     names = sorted(backup.name for backup in backups if not backup.is_archive)
     if owner is None:
         write_result(args.result_file, {"files": names[:MAX_RESULT_FILES]})
     else:
         clusters = current_histories(backups)[:MAX_RESULT_CLUSTERS]
-        write_result(args.result_file, {"clusters": [_row(one) for one in clusters]})
+        others = namesakes(everything, owner)[:MAX_RESULT_NAMESAKES]
+        write_result(args.result_file, {"clusters": [*map(_row, clusters)], "other_namespaces": [*map(_row, others)]})
     rows = [_row(backup) for backup in backups]
     if args.json:
         print(json.dumps({"files": names, "backups": rows}))

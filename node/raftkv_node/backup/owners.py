@@ -39,6 +39,16 @@ def owner_from(args: argparse.Namespace) -> Owner | None:
     return Owner(args.namespace, args.cluster_name) if args.namespace else None
 
 
+def source_owner_from(args: argparse.Namespace) -> Owner | None:
+    """Returns the owner whose newest state a command reads: the value of `--owner`, or else the cluster itself."""
+    if args.owner is None:
+        return owner_from(args)
+    parts = args.owner.split("/")
+    if len(parts) != len(Owner._fields) or not all(parts):
+        raise ConfigError(f"--owner must be NAMESPACE/NAME, for example shop/orders, not {args.owner!r}")
+    return Owner(*parts)
+
+
 @dataclass(frozen=True, slots=True)
 class Record:
     """The cluster that wrote a snapshot or an archive, and its revision at `time` (Unix milliseconds)."""

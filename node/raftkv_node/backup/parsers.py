@@ -124,8 +124,9 @@ def restore_parser() -> argparse.ArgumentParser:
         "--bump-revision",
         type=int,
         metavar="N",
-        help="amount added to the revision, so that no revision is used twice (default 10^12). Older revisions "
-        "are marked compacted. 0 keeps the revision and the history, for inspection",
+        help="amount added to the revision, which can repeat the revisions of another restore (default: derive the "
+        "revision from the clock). Older revisions are marked compacted. 0 keeps the revision and the history, for "
+        "inspection",
     )
     parser.add_argument(
         "--mark-compacted",
@@ -133,9 +134,21 @@ def restore_parser() -> argparse.ArgumentParser:
         help="accepted for etcdutl's sake; every bump marks older revisions as compacted",
     )
     parser.add_argument(
+        "--served-revision",
+        type=int,
+        default=0,
+        metavar="N",
+        help="last revision of the previous cluster, above which the new cluster continues",
+    )
+    parser.add_argument(
         "--allow-empty",
         action="store_true",
         help="create a member without data if PLACE is a directory that holds no backup of the cluster",
+    )
+    parser.add_argument(
+        "--afresh",
+        action="store_true",
+        help="with --allow-empty, ignore the backups of clusters with this name in other namespaces",
     )
     add_json(parser)
     issued = parser.add_argument_group("flags that the operator uses instead of the standalone flags")
@@ -152,14 +165,6 @@ def restore_parser() -> argparse.ArgumentParser:
         default="",
         metavar="WORDS",
         help="text that identifies the backup; a repeated restore of this member must use the same text",
-    )
-    issued.add_argument(
-        "--served-revision",
-        type=int,
-        default=0,
-        metavar="N",
-        help="last revision of the previous cluster; if the snapshot is older, --bump-revision is added to "
-        "this instead",
     )
     return parser
 
@@ -190,6 +195,11 @@ def _add_source_arguments(parser: argparse.ArgumentParser) -> None:
         help="a snapshot file, an archive or a cluster's directory, as a local path or s3://BUCKET/PATH",
     )
     add_owner(parser, "if PLACE is a directory of backups, use the newest state of this cluster")
+    parser.add_argument(
+        "--owner",
+        metavar="NAMESPACE/NAME",
+        help="if PLACE is a directory of backups, use the newest state of this other cluster, which may be running",
+    )
     add_reader_flags(parser)
     point = parser.add_argument_group("point in an archive").add_mutually_exclusive_group()
     point.add_argument(

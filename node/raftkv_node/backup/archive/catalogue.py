@@ -6,11 +6,12 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.backup.packing import missing_key
 from raftkv_node.backup.storage.storage import Denied, NotStored, Storage, StorageError
+from raftkv_node.util.revisions import MIN_GAP
 
 from .packed_storage import PackedStorage
 from .segments import Damaged, Newer
@@ -82,6 +83,19 @@ class Segment:
         return f"{SEGMENTS}{self.first:020}-{self.last:020}-{numbers}.entries"
 
 
+class Span(NamedTuple):
+    """Consecutive revisions that can be restored, with their times in Unix milliseconds."""
+
+    first_revision: int
+    last_revision: int
+    first_time: int
+    last_time: int
+
+    def __str__(self) -> str:
+        times = f"{format_time(self.first_time)} to {format_time(self.last_time)}"
+        return f"revisions {self.first_revision} to {self.last_revision} ({times})"
+
+
 @dataclass(frozen=True, slots=True)
 class Chain:
     """A snapshot and the segments that continue it without a gap."""
@@ -109,11 +123,21 @@ class Chain:
         """The time (Unix milliseconds) up to which the chain contains every acknowledged write."""
         return max([self.complete, self.base.time, *(segment.time for segment in self.segments)])
 
+    def spans(self) -> list[Span]:
+        """Returns the chain's revisions, without those that a promotion or a restore has skipped.
+
+        File names show only where a segment ends, so the other revisions of a segment with such a jump are omitted too.
+        """
+        spans = [Span(self.base.revision, self.base.revision, self.base.time, self.base.time)]
+        for segment in self.segments:
+            if segment.revision >= spans[-1].last_revision + MIN_GAP:
+                spans.append(Span(segment.revision, segment.revision, segment.time, segment.time))
+            elif segment.revision >= spans[-1].last_revision:
+                spans[-1] = spans[-1]._replace(last_revision=segment.revision, last_time=segment.time)
+        return [*spans[:-1], spans[-1]._replace(last_time=self.time)]
+
     def __str__(self) -> str:
-        return (
-            f"revisions {self.base.revision} to {self.revision} ({format_time(self.base.time)} to "
-            f"{format_time(self.time)})"
-        )
+        return "; ".join(map(str, self.spans()))
 
 
 class Catalogue:

@@ -84,18 +84,18 @@ def _status(args: argparse.Namespace) -> int:
         problem = error if isinstance(error, Deleted) else f"{args.place} is not an archive"
         print(f"raftkv archive status: {problem}", file=sys.stderr)
         return EXIT_FAILED
-    newest = found.newest()
+    newest, spans = found.newest(), [span for chain in found.chains() for span in chain.spans()]
     if args.json:
         document = {
             "cluster_id": f"{found.cluster_id:x}",
             "restorable": [
                 {
-                    "first_revision": chain.base.revision,
-                    "last_revision": chain.revision,
-                    "from": format_time(chain.base.time),
-                    "to": format_time(chain.time),
+                    "first_revision": span.first_revision,
+                    "last_revision": span.last_revision,
+                    "from": format_time(span.first_time),
+                    "to": format_time(span.last_time),
                 }
-                for chain in found.chains()
+                for span in spans
             ],
             "age_seconds": None if newest is None else round(time() - newest.time / 1000, 1),
             "snapshots": len(found.bases),
@@ -103,8 +103,8 @@ def _status(args: argparse.Namespace) -> int:
         print(json.dumps(document))
         return 0
     print(f"archive of cluster {found.cluster_id:x}, {len(found.bases)} snapshots")
-    for chain in found.chains():
-        print(f"can be restored: {chain}")
+    for span in spans:
+        print(f"can be restored: {span}")
     if newest is None:
         print("nothing can be restored yet: the archive has no complete snapshot")
     else:

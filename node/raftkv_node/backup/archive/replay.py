@@ -246,6 +246,11 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, dire
                 f"{storage.place}: at that point the cluster was still loading a snapshot of its source. Choose a "
                 f"later point; the archive has {found}"
             )
+        if 0 < point.revision < store.compact_revision:
+            raise PointNotCovered(
+                f"{storage.place}: the cluster skipped revision {point.revision}, and continued at "
+                f"{store.compact_revision}. Choose another point; the archive has {found}"
+            )
         _finish_compaction(store)
     except StoreError as error:
         raise _converted(f"the archived entries after revision {store.revision} cannot be applied", error) from error

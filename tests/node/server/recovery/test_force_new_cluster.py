@@ -31,15 +31,17 @@ from raftkv_node.server.membership.members import encode_attributes, initial_clu
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
 from raftkv_node.server.recovery.force_new_cluster import ForceError, finish, force
-from raftkv_node.server.recovery.recreate import REVISION_STEP, single_member_configuration
+from raftkv_node.server.recovery.recreate import ClockError, single_member_configuration
 from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.store import Store
+from raftkv_node.util.revisions import MIN_GAP, raised_revision
 
 from tests.support.polling import wait_until
+from tests.support.revisions import CLOCK, stop_clock
 from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, put, run
 from tests.support.server.processes import NodeProcess, cluster
 
@@ -48,6 +50,11 @@ STEPS = 12
 
 
 # -- with processes ---------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(autouse=True)
+def _stopped_clock(monkeypatch):
+    stop_clock(monkeypatch)
 
 
 @pytest.mark.slow
@@ -79,7 +86,7 @@ def test_m6_a_surviving_member_forms_a_new_cluster_that_rejects_the_old_members(
         assert len(new_ids) == 1
         assert not set(new_ids) & set(old_ids)
         assert get(survivor, b"kept") == b"1"
-        assert put(survivor, b"kept", b"2") == before + REVISION_STEP + 1
+        assert put(survivor, b"kept", b"2") > before + MIN_GAP
         check_old_members_are_rejected(survivor, lost)
         assert members(survivor) == (new_cluster, new_ids)
         # A restart with the flags changes nothing, and a restart without them works too.
@@ -287,6 +294,19 @@ def test_m6_the_new_cluster_has_new_ids_and_marks_all_old_members_as_removed(
         force(replace(config, force_new_cluster_accept_loss="abc"), new, print)
 
 
+def test_a_recovery_with_an_unset_clock_fails_and_continues_once_the_clock_is_set(
+    member: tuple[NodeConfig, Identity], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config, identity = member
+    stop_clock(monkeypatch, 0)
+    with pytest.raises(ClockError, match="set the clock"):
+        force(accepting(config, identity), identity, print)
+    stop_clock(monkeypatch)
+    new = force(config, load_or_format(config.data_dir, 0, ""), print)
+    check_new_cluster(identity, new, started(config, new))
+    assert revisions(config) == (CLOCK, CLOCK)
+
+
 def test_m6_the_only_voter_raises_its_revision_once_the_user_accepts_the_loss(
     member: tuple[NodeConfig, Identity],
 ) -> None:
@@ -296,7 +316,7 @@ def test_m6_the_only_voter_raises_its_revision_once_the_user_accepts_the_loss(
     with pytest.raises(ForceError, match=f"restored from a copy, add {ACCEPT}={single.cluster_id:x}"):
         force(config, replace(single, forced_from=0), print)
     force(accepting(config, single), single, print)
-    assert revisions(config) == (1 + 2 * REVISION_STEP, 1 + 2 * REVISION_STEP)
+    assert revisions(config) == (raised_revision(CLOCK),) * 2
 
 
 def test_m6_a_forced_replica_cluster_keeps_the_revision_of_its_source(member: tuple[NodeConfig, Identity]) -> None:
@@ -324,7 +344,7 @@ def test_m6_a_run_that_logged_its_configuration_in_release_0_8_0_is_finished(
     log.close()
     now = started(config, finish(config, replace(identity, forcing=(5, 6)))).configuration
     assert now.voters == {6} and 6 not in now.removed
-    assert revisions(config)[0] == 1 + REVISION_STEP
+    assert revisions(config)[0] == CLOCK
 
 
 def test_force_new_cluster_uses_the_latest_peer_url_in_the_raft_log(member: tuple[NodeConfig, Identity]) -> None:
@@ -382,7 +402,7 @@ def test_m6_d15_force_new_cluster_first_completes_an_interrupted_snapshot_instal
     assert core.configuration.voters == {new.member_id}
     assert core.commit_index == core.last_index == SNAPSHOT_INDEX + 1
     store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
-    assert (store.applied_index, store.revision) == (SNAPSHOT_INDEX + 1, SNAPSHOT_INDEX + REVISION_STEP)
+    assert (store.applied_index, store.revision) == (SNAPSHOT_INDEX + 1, CLOCK)
     store.close(commit=False)
     assert not (config.data_dir / install.COMPLETE).exists()
 
@@ -443,7 +463,7 @@ def test_m6_force_new_cluster_is_atomic_across_a_crash_at_any_step(
         decided += found.forcing is not None
         new = finish(config, found) if found.forcing is not None else found
         check_new_cluster(identity, new, started(config, new))
-        assert revisions(config) == (1 + REVISION_STEP, 1 + REVISION_STEP), "raised once"
+        assert revisions(config) == (CLOCK, CLOCK), "raised once"
     assert min(undecided, decided, ended) > 0, (undecided, decided, ended)
 
 

@@ -26,12 +26,14 @@ from raftkv_node.server.datadir import damage
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.storage import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
-from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, found_anew
+from raftkv_node.server.recovery.recreate import RecreateError, found_anew
 from raftkv_node.store import commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
+from raftkv_node.util.revisions import MIN_GAP
 
 from tests.support.polling import wait_until
+from tests.support.revisions import CLOCK, stop_clock
 from tests.support.server.managed_members import CLUSTER_ID, Cluster, ManagedMember, form, settings
 from tests.support.server.processes import free_ports
 from tests.support.server.users import Client
@@ -39,6 +41,11 @@ from tests.support.server.users import Client
 NEW_CLUSTER, NEW_MEMBER, NEW_DISK = 0xBEEF, 0xB1, bytes(range(16))
 FLAG = f"from={CLUSTER_ID:x},cluster={NEW_CLUSTER:x},member={NEW_MEMBER:x},disk={NEW_DISK.hex()}"
 STEPS = 14
+
+
+@pytest.fixture(autouse=True)
+def _stopped_clock(monkeypatch):
+    stop_clock(monkeypatch)
 
 
 @pytest.fixture
@@ -95,11 +102,9 @@ def test_m6_a_cluster_is_recreated_from_one_member_and_accepts_new_members(old: 
     assert get(survivor, "kept") == "1"
     identity = survivor.describe().identity
     assert (identity.cluster_id, identity.member_id, identity.disk_uuid) == (NEW_CLUSTER, NEW_MEMBER, NEW_DISK)
-    assert put(survivor, "kept", "2") > before + REVISION_STEP
+    assert put(survivor, "kept", "2") > before + MIN_GAP
     response = watched(survivor, before + 1)
-    assert response.canceled and response.compact_revision >= before + REVISION_STEP, (
-        "the watcher must be forced to resync"
-    )
+    assert response.canceled and response.compact_revision >= before + MIN_GAP, "the watcher must be forced to resync"
     for node in lost:
         node.start()
     for node in lost:
@@ -224,7 +229,7 @@ def check_new_cluster(config: NodeConfig, new: Identity) -> None:
     assert core.configuration.voters == {NEW_MEMBER}
     assert {0xA2} <= core.configuration.removed
     assert core.commit_index == core.last_index == store.applied_index == 6
-    assert (store.revision, store.compact_revision) == (4 + REVISION_STEP, 4 + REVISION_STEP), "raised once"
+    assert (store.revision, store.compact_revision) == (CLOCK, CLOCK), "raised once"
     assert store.keys_total == 3, "entries not known to be committed are kept too"
     assert recovered.first_index == 7, "new members need a snapshot, because the log would give another revision"
     log.close()
