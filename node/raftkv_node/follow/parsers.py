@@ -72,7 +72,7 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument(
         "--promote",
         action="store_true",
-        help="open the replica cluster for writes without contacting the source; adds 10^12 to the revision, and "
+        help="open the replica cluster for writes without contacting the source; raises the revision, and "
         "marks the earlier revisions as compacted",
     )
     command.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")

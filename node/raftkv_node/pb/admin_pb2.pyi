@@ -67,7 +67,7 @@ class Identity(_message.Message):
     def __init__(self, cluster_id: _Optional[int] = ..., member_id: _Optional[int] = ..., number: _Optional[int] = ..., disk_uuid: _Optional[bytes] = ..., name: _Optional[str] = ..., peer_url: _Optional[str] = ..., client_urls: _Optional[_Iterable[str]] = ..., zone: _Optional[str] = ..., voter_wished: _Optional[bool] = ...) -> None: ...
 
 class Settings(_message.Message):
-    __slots__ = ("replicas", "max_voters", "promote_after_milliseconds", "leaving", "opened", "leader_preference", "zones", "finalize_after_seconds", "awaits_auth", "restart", "feature_level")
+    __slots__ = ("replicas", "max_voters", "promote_after_milliseconds", "leaving", "opened", "leader_preference", "zones", "finalize_after_seconds", "awaits_auth", "restart", "feature_level", "min_revision")
     class ZonesEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -86,6 +86,7 @@ class Settings(_message.Message):
     AWAITS_AUTH_FIELD_NUMBER: _ClassVar[int]
     RESTART_FIELD_NUMBER: _ClassVar[int]
     FEATURE_LEVEL_FIELD_NUMBER: _ClassVar[int]
+    MIN_REVISION_FIELD_NUMBER: _ClassVar[int]
     replicas: int
     max_voters: int
     promote_after_milliseconds: int
@@ -97,7 +98,8 @@ class Settings(_message.Message):
     awaits_auth: bool
     restart: Ticket
     feature_level: int
-    def __init__(self, replicas: _Optional[int] = ..., max_voters: _Optional[int] = ..., promote_after_milliseconds: _Optional[int] = ..., leaving: _Optional[_Iterable[int]] = ..., opened: _Optional[bool] = ..., leader_preference: _Optional[_Iterable[str]] = ..., zones: _Optional[_Mapping[int, str]] = ..., finalize_after_seconds: _Optional[int] = ..., awaits_auth: _Optional[bool] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., feature_level: _Optional[int] = ...) -> None: ...
+    min_revision: int
+    def __init__(self, replicas: _Optional[int] = ..., max_voters: _Optional[int] = ..., promote_after_milliseconds: _Optional[int] = ..., leaving: _Optional[_Iterable[int]] = ..., opened: _Optional[bool] = ..., leader_preference: _Optional[_Iterable[str]] = ..., zones: _Optional[_Mapping[int, str]] = ..., finalize_after_seconds: _Optional[int] = ..., awaits_auth: _Optional[bool] = ..., restart: _Optional[_Union[Ticket, _Mapping]] = ..., feature_level: _Optional[int] = ..., min_revision: _Optional[int] = ...) -> None: ...
 
 class Ticket(_message.Message):
     __slots__ = ("member_id", "generation", "number")

@@ -28,7 +28,6 @@ from raftkv_node.salvage.report import Finding, Kind, Report
 from raftkv_node.server.consensus.failed_entry import EntryFailed
 from raftkv_node.server.datadir import identity
 from raftkv_node.server.datadir.dispute import StoredDispute
-from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.store.auth.state import ENABLED_KEY
 from raftkv_node.store.backend import install, schema
 from raftkv_node.store.backend.environment import Database
@@ -40,6 +39,7 @@ from raftkv_node.store.lease.missing import (
     orphaned_keys,
     regrant_message,
 )
+from raftkv_node.util.revisions import check_clock, raised_revision
 from raftkv_node.util.scratch import scratch_directory
 
 
@@ -57,8 +57,9 @@ def salvage(
 ) -> Report:
     """Writes the snapshot `output`, unless current data may be affected and that loss is not accepted.
 
-    Raises `LogError`, `StoreError`, `OSError` or `lmdb.Error`.
+    Raises `LogError`, `StoreError`, `UnusableClock`, `OSError` or `lmdb.Error`.
     """
+    check_clock()
     report = Report()
     with ExitStack() as stack:
         log = _read_log(data_dir, adr_path, drain_dir, stack)
@@ -171,7 +172,7 @@ def _build(
         message = "authentication is disabled in the snapshot. If the cluster used it, enable it before clients connect"
         report.findings.append(Finding(Kind.LATER_WRITES, message, revision=store.revision))
     report.keys, report.salvaged_revision = store.keys_total, store.revision
-    report.snapshot_revision = bumped = store.revision + REVISION_STEP
+    report.snapshot_revision = bumped = raised_revision(store.revision)
     changes = [(b"accounts", key, kept.get(key)) for key in stored | kept]
     changes += [(schema.REVISIONS_TABLE, rid, None) for rid, _ in store.following.staged]
     for lease in store.leases.orphans:

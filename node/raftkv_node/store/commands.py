@@ -84,6 +84,11 @@ TIME: Final = 90
 leader that appended it. Timestamps increase along the log."""
 TIMESTAMP: Final = struct.Struct(">Q")
 """A Unix time in milliseconds."""
+RAISE_REVISION: Final = 91
+"""Sets a restored cluster's first revision, and compacts the history. Payload: `RAISE_REVISION_PAYLOAD`. A restore
+creates its cluster at feature level 5, which this command requires."""
+RAISE_REVISION_PAYLOAD: Final = struct.Struct(">qq")
+"""The revision from which the command has no effect, and the new revision."""
 
 QUOTA_SET: Final = 96
 """Payload: an `admin.Quota`."""
@@ -97,7 +102,7 @@ COPY_LIMIT_PAYLOAD: Final = struct.Struct(">Q?")
 
 INTERNAL_KINDS: Final = frozenset(
     (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME, COPY_LIMIT, *QUOTA_KINDS)
-) | {USER_SET_PASSWORD_ONLY}
+) | {USER_SET_PASSWORD_ONLY, RAISE_REVISION}
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
 before proposing, after a linearizable read."""
 
@@ -135,6 +140,7 @@ NAMES: Final[Mapping[int, str]] = {
     AUTOMATIC_ALARM: "AutomaticAlarm",
     FOLLOW: "Follow",
     TIME: "Time",
+    RAISE_REVISION: "RaiseRevision",
     QUOTA_SET: "QuotaSet",
     QUOTA_DELETE: "QuotaDelete",
     COPY_LIMIT: "CopyLimit",

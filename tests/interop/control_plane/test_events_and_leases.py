@@ -86,7 +86,7 @@ class Stores:
 
     def _restored_member(self, host: int) -> Process:
         (restore,) = re.findall(r"^# raftkv (snapshot restore .*)", _PAGE, flags=re.MULTILINE)
-        assert "at revision 1000000000001" in self._run(RAFTKV, *shlex.split(self.localized(restore, host)))
+        assert "from the clock" in self._run(RAFTKV, *shlex.split(self.localized(restore, host)))
         sample = (ROOT / "deploy" / "systemd" / "raftkv-events.yaml").read_text()
         if host == 3:  # The other two members run in disk mode, so both forms of the sample are tested.
             sample = re.sub(r"^# ([a-z-]+: \S+)$", r"\1", sample, flags=re.MULTILINE)

@@ -8,8 +8,8 @@ import pytest
 from raftkv_node.follow.target import FOLLOWING, LOADING, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import Access, Remote, stub
-from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.store.encoding import record, record_id
+from raftkv_node.util.revisions import MIN_GAP
 
 from tests.interop.moves.harness import ALL, Client, Follow, urls, wait_until_caught_up
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, cluster
@@ -54,7 +54,8 @@ def test_members_of_both_releases_apply_a_promotion_identically(tmp_path):
             follow.process.wait(60)
         finally:
             follow.kill()
-        raised = known + REVISION_STEP
+        raised = replicas[1].range().header.revision
+        assert raised >= known + MIN_GAP
         with pytest.raises(grpc.RpcError, match="is loading a snapshot"):
             next(ahead)
         for replica in replicas:
@@ -93,4 +94,4 @@ def test_a_cluster_with_part_of_a_revision_is_recovered_as_the_refusal_says(tmp_
         member.start()
         client = Client(member.endpoint)
         assert [kv.key for kv in client.range().kvs] == [b"2"]
-        assert client.put(b"k") > REVISION_STEP
+        assert client.put(b"k") > MIN_GAP

@@ -204,7 +204,7 @@ def _check_restore_command(place: str, revision: int, folder: Path) -> None:
         command += ["--initial-cluster", ",".join(f"{one}={at}" for one, at in urls.items())]
         outputs.append(_run(*command).partition("of the new cluster")[2])
     assert outputs[0] == outputs[1]
-    assert outputs[0].endswith(f"at revision {revision + 10**12}\n")
+    assert outputs[0].endswith("derives the revision from the clock\n")
 
 
 def test_restore_time_accepts_common_iso_formats() -> None:

@@ -463,4 +463,4 @@ def test_save_and_restore_show_progress_only_on_a_terminal(is_terminal, world, t
     for words in (["save", "a.db", *LOGIN.format(**world).split()], ["restore", "a.db"]):
         assert cli.main(["snapshot", *words, "--json"]) == 0
         out, err = capsys.readouterr()
-        assert json.loads(out)["revision"] and (" s] " in err) == is_terminal
+        assert json.loads(out)["cluster_id"] and (" s] " in err) == is_terminal

@@ -12,15 +12,20 @@ from raftkv_node.follow.snapshot_loader import SNAPSHOT
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Overtaken, Target
 from raftkv_node.pb import admin_pb2
 from raftkv_node.remote.client import RemoteError
-from raftkv_node.server.recovery.recreate import REVISION_STEP
 from raftkv_node.store.encoding import record, record_id
 from raftkv_node.store.errors import EtcdError
 
+from tests.support.revisions import CLOCK, stop_clock
 from tests.support.store.driver import Driver
 
 REVISION, SOURCE_REVISION = 3, 10
-RAISED = SOURCE_REVISION + REVISION_STEP
+RAISED = CLOCK
 STEPS = 4
+
+
+@pytest.fixture(autouse=True)
+def _stopped_clock(monkeypatch):
+    stop_clock(monkeypatch)
 
 
 class Killed(BaseException):
@@ -174,7 +179,7 @@ def test_part_of_a_revision_never_becomes_visible(driver, follower, step):
 
 @pytest.mark.parametrize("buffer", [None, "missing"])
 def test_a_partly_loaded_snapshot_is_not_mistaken_for_an_interrupted_promotion(driver, follower, tmp_path, buffer):
-    follower.step(LOADING, source_revision=2 * REVISION_STEP, gone=[b"a"])
+    follower.step(LOADING, source_revision=2 * CLOCK, gone=[b"a"])
     with pytest.raises(RemoteError, match="only part of a snapshot"):
         run(driver, buffer=buffer and tmp_path / buffer)
 

@@ -46,13 +46,13 @@ def encode_settings(value: admin_pb2.Settings) -> bytes:
 
 
 def desired_settings(desired: admin_pb2.Settings, current: bytes) -> admin_pb2.Settings:
-    """Returns `desired` with the restart ticket and feature level from `current`. Only the leader may change those."""
+    """Returns `desired` with the fields from `current` that no caller may change, such as the feature level."""
     kept = admin_pb2.Settings()
     kept.CopyFrom(desired)
     kept.ClearField("restart")
     if settings(current).HasField("restart"):
         kept.restart.CopyFrom(settings(current).restart)
-    kept.feature_level = settings(current).feature_level
+    kept.feature_level, kept.min_revision = settings(current).feature_level, settings(current).min_revision
     return kept
 
 
@@ -162,11 +162,11 @@ class InitialCluster(NamedTuple):
 
 
 def initial_cluster_of(
-    initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str, feature_level: int = 0
+    initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str, feature_level: int = 0, min_revision: int = 0
 ) -> InitialCluster:
     """Derives the IDs and the initial configuration from ``--initial-cluster``.
 
-    All listed members are voters, and the cluster is open to clients from the start.
+    All listed members are voters, and the cluster is open to clients as soon as it has reached `min_revision`.
     """
     listed = list(initial_cluster)
     ids = {name: member_id(urls, token) for name, urls in listed}
@@ -175,7 +175,11 @@ def initial_cluster_of(
         for name, urls in listed
     }
     standalone = admin_pb2.Settings(
-        replicas=0, max_voters=STANDALONE_MAX_VOTERS, opened=True, feature_level=feature_level
+        replicas=0,
+        max_voters=STANDALONE_MAX_VOTERS,
+        opened=True,
+        feature_level=feature_level,
+        min_revision=min_revision,
     )
     return InitialCluster(cluster_id(ids.values()), initial_configuration(members, encode_settings(standalone)), ids)
 

@@ -317,9 +317,12 @@ class StateMachine:
         with self.mvcc.lock:
             chunk = self._open_chunk(index, term)
             self._configure(chunk, configuration, removed_members)
-            self.mvcc.revision = revision
-            self._compactor.compact(revision)
+            self._skip_to(revision)
             self._close_chunk()
+
+    def _skip_to(self, revision: int) -> None:
+        self.mvcc.revision = revision
+        self._compactor.compact(revision)
 
     def _configure(self, chunk: Chunk, configuration: bytes, removed_members: Collection[int]) -> None:
         self.configuration = configuration
@@ -503,6 +506,11 @@ class StateMachine:
             return b""
         if kind == commands.COPY_LIMIT:
             self._copy_limit.set(self.mvcc.chunk.index, payload)
+            return b""
+        if kind == commands.RAISE_REVISION:
+            min_revision, raised = commands.RAISE_REVISION_PAYLOAD.unpack(payload)
+            if self.mvcc.revision < min_revision:
+                self._skip_to(raised)
             return b""
         self._authorize(kind, payload)
         return self._apply_to_tables(kind, payload)
