@@ -131,21 +131,25 @@ def test_the_renew_annotation_triggers_exactly_one_renewal() -> None:
 
 
 def test_user_supplied_certificates_are_validated_before_members_use_them(tmp_path: Path) -> None:
-    world = created({**sample(3), "version": "0.9.0"})
+    world = created(secure({}))
     world.settle()
-    world.apply({**secure({"secretName": "mine", "clientSecretName": "mine-too"}), "version": "0.9.0"})
+    own = secret_value(world, MEMBERS)
+    world.apply(secure({"secretName": "mine", "clientSecretName": "mine-too"}))
     loop = world.operator()
     for _ in range(20):
         world.step(loop)
     assert "Secret mine does not exist" in world.condition("CertificatesReady")["message"]
-    assert world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS].count("tls") == 0
+    assert secret_value(world, MEMBERS) == own
     first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     provide_certificate(world, "mine", first, ("elsewhere",))
     provide_certificate(world, "mine-too", first, ())
     for _ in range(20):
         world.step(loop)
     assert "the certificate must be valid for" in world.condition("CertificatesReady")["message"]
+    assert secret_value(world, MEMBERS) == own
     provide_certificate(world, "mine", first, HOSTS)
+    loop = world.settle(loop)
+    world.now += timedelta(minutes=11)  # The clients trust the new CA first.
     loop = world.settle(loop)
     assert secret_value(world, MEMBERS) == secret_value(world, "mine")
     old = secrets(world)
