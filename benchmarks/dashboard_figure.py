@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import Any
 
 from matplotlib.axes import Axes
@@ -66,8 +67,26 @@ class Recording:
             wide = grid["w"] * _COLUMN_INCHES - _LEFT_INCHES - _RIGHT_INCHES
             high = grid["h"] * _ROW_INCHES - _TITLE_INCHES - _LEGEND_INCHES
             axes = figure.add_axes((left / width, (top - _TITLE_INCHES - high) / height, wide / width, high / height))
-            self._plot(axes, panel, series)
+            if panel["type"] == "heatmap":
+                self._plot_buckets(axes, series)
+            else:
+                self._plot(axes, panel, series)
         return figure
+
+    def _plot_buckets(self, axes: Axes, series: Sequence[Series]) -> None:
+        """Draws cumulative buckets of seconds, which are named by their upper bounds, as a heatmap."""
+        times = range(0, int(self.seconds) + 1, self.step_seconds)
+        buckets = {float(name): {round(at): rate for at, rate in points} for name, points in series}
+        bounds = sorted(bound for bound in buckets if math.isfinite(bound))
+        rows = [
+            [buckets[upper].get(at, math.nan) - buckets[lower].get(at, math.nan) for at in times[1:]]
+            for lower, upper in pairwise(bounds)
+        ]
+        axes.pcolormesh(times, bounds, rows, cmap="Oranges", rasterized=True)
+        axes.set_yscale("log")
+        axes.yaxis.set_major_formatter(EngFormatter("s"))
+        axes.xaxis.set_major_formatter("{x:.0f} s")
+        axes.tick_params(labelsize=8)
 
     def _plot(self, axes: Axes, panel: Panel, series: Sequence[Series]) -> None:
         defaults, times = panel["fieldConfig"]["defaults"], range(0, int(self.seconds) + 1, self.step_seconds)

@@ -15,9 +15,12 @@ from tests.deployment.e2e.scraping import DASHBOARDS
 @pytest.mark.parametrize("path", DASHBOARDS, ids=lambda path: path.stem)
 def test_every_panel_is_drawn_and_a_missing_sample_breaks_its_line(path: Path) -> None:
     panels = json.loads(path.read_text())["panels"]
-    series = {str(panel["id"]): [("demo-1-0", [(0, 1.0), (10, 2.0)])] for panel in panels}
+    series = {str(panel["id"]): [("0.1", [(0, 1.0), (10, 2.0)]), ("0.2", [(0, 1.0), (10, 5.0)])] for panel in panels}
     figure = Recording(series, 10, 5, [(5, "leader killed")]).draw("Title", panels)
     assert {panel["title"] for panel in panels} <= {text.get_text() for text in figure.texts}
-    assert len(figure.axes) == sum(panel["type"] == "timeseries" for panel in panels)
+    assert len(figure.axes) == sum(panel["type"] in ("timeseries", "heatmap") for panel in panels)
     for axes in figure.axes:
-        assert list(axes.lines[0].get_ydata()) == pytest.approx([1, math.nan, 2], nan_ok=True)
+        if axes.collections:
+            assert axes.collections[0].get_array().tolist() == [[None, 3]]
+        else:
+            assert list(axes.lines[0].get_ydata()) == pytest.approx([1, math.nan, 2], nan_ok=True)

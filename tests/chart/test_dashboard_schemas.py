@@ -28,7 +28,7 @@ def test_the_dashboard_and_its_panels_are_valid(path):
             validator("dashboard", "RowPanel").validate(panel)
             continue
         validator("dashboard", "Panel").validate(panel)
-        if panel["type"] != "table" or Path(SCHEMAS, "table.jsonschema.json").exists():
+        if panel["type"] not in ("table", "heatmap") or Path(SCHEMAS, f"{panel['type']}.jsonschema.json").exists():
             validator(panel["type"], "Options").validate(panel["options"])
         if panel["type"] == "timeseries":
             validator("timeseries", "FieldConfig").validate(panel["fieldConfig"]["defaults"].get("custom", {}))

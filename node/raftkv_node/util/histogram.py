@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
+from math import inf
 
 ETCD_BUCKETS = tuple(0.001 * 2**power for power in range(14))
 
@@ -36,6 +38,15 @@ class Histogram:
         copied = Histogram(self.bounds)
         copied.counts, copied.total = list(self.counts), self.total
         return copied
+
+    def coarsened(self, bounds: Sequence[float]) -> Histogram:
+        """Returns the same observations in fewer buckets. Each of ``bounds`` must be a bound of this histogram."""
+        assert set(bounds) <= set(self.bounds)
+        merged = Histogram(bounds)
+        for bound, count in zip((*self.bounds, inf), self.counts, strict=True):
+            merged.counts[bisect_left(merged.bounds, bound)] += count
+        merged.total = self.total
+        return merged
 
     @property
     def count(self) -> int:

@@ -20,6 +20,10 @@ COMMIT_BUCKETS = (
     5e-6, 10e-6, 20e-6, 50e-6, 100e-6, 200e-6, 500e-6,
     1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0,
 )  # fmt: skip
+_LATENCY_STEPS = (1, 1.2, 1.44, 1.7, 2, 2.4, 2.8, 3.3, 3.8, 4.4, 5, 6, 7.2, 8.5)
+_FINE_BOUNDS = [float(f"{step}e{power}") for power in range(-5, 1) for step in _LATENCY_STEPS]
+LATENCY_BUCKETS = tuple(sorted({*COMMIT_BUCKETS, *(bound for bound in _FINE_BOUNDS if 44e-6 <= bound <= 1.2)}))
+"""From 50 µs to one second, a bound is at most 20% above the previous one. That limits the error of any quantile."""
 APPEND_BUCKETS = tuple(0.5e-6 * 2**power for power in range(24))
 ROUND_TRIP_BUCKETS = tuple(0.0001 * 2**power for power in range(16))
 TURN_BUCKETS = (50e-6, 100e-6, 200e-6, 500e-6, 1e-3, 2e-3, 5e-3, 10e-3, 20e-3, 50e-3, 0.1, 0.5, 1.0)
@@ -135,7 +139,7 @@ class Metrics:
     def __init__(self) -> None:
         self.stages = {stage: Histogram(COMMIT_BUCKETS) for stage in STAGES}
         self.stage_times = StageTimes()
-        self.commit = Histogram(COMMIT_BUCKETS)
+        self.commit = Histogram(LATENCY_BUCKETS)
         """Time from receipt to commit, for the writes of this member's own clients."""
         self.forwarded_stages = {stage: Histogram(COMMIT_BUCKETS) for stage in ("append", "replicate", "quorum")}
         self.forwarded_commit = Histogram(COMMIT_BUCKETS)

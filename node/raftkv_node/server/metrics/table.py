@@ -45,12 +45,14 @@ _GRPC_LABELS: Final = ("grpc_type", "grpc_service", "grpc_method")
 
 SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
     "writes": (
+        _histogram("raftkv_commit_latency_seconds", "Time from the receipt of a write until it is committed."),
         _histogram(
             "raftkv_commit_duration_seconds",
-            "Time that a write spends in each stage, on the member that received it.",
+            "Time that a write spends in each stage, on the member that received it. Always split it by `stage`. "
+            "The total is `raftkv_commit_latency_seconds`.",
             "stage",
         ),
-        _histogram("adr_log_commit_duration_seconds", "Time from the receipt of a write until it is committed."),
+        _histogram("adr_log_commit_duration_seconds", "The same as `raftkv_commit_latency_seconds`, in fewer buckets."),
         _histogram(
             "raftkv_forwarded_commit_duration_seconds",
             "Time that the leader takes to commit a log entry that another member forwarded.",

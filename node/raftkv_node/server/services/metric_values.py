@@ -22,7 +22,7 @@ from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import TransferCause
 from raftkv_node.server.membership.roles import Cause, desired_voter_count
 from raftkv_node.server.metrics.collector import Series, Values
-from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics, SnapshotMetrics
+from raftkv_node.server.metrics.counters import COMMIT_BUCKETS, GRPC_CODES, Metrics, SnapshotMetrics
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.memory_limit import resident_bytes
@@ -133,7 +133,8 @@ def _by_member(values: Mapping[int, float | Histogram]) -> Series:
 def _event_loop(metrics: Metrics) -> Values:
     return {
         "raftkv_commit_duration_seconds": {(stage,): histogram for stage, histogram in metrics.stages.items()},
-        "adr_log_commit_duration_seconds": metrics.commit,
+        "raftkv_commit_latency_seconds": metrics.commit,
+        "adr_log_commit_duration_seconds": metrics.commit.coarsened(COMMIT_BUCKETS),
         "raftkv_forwarded_commit_duration_seconds": metrics.forwarded_commit,
         "raftkv_forwarded_stage_duration_seconds": {
             (stage,): histogram for stage, histogram in metrics.forwarded_stages.items()
