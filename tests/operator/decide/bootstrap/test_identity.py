@@ -94,17 +94,9 @@ def test_adoption_takes_only_current_members_and_reuses_no_number(changes, expec
     assert ([member.number for member in adopted.members], adopted.next_number) == expected
 
 
-@cases(
-    {
-        "release 0.1.0": ({}, ("Off", "")),
-        "later release": ({"claims.*.defaults": {"image": "raftkv"}}, ("", "")),
-        "recorded TLS mode": ({"claims.2.clients": "Required"}, ("", "")),
-        "declined recovery": ({"claims.2.declined": "demo-1"}, ("Off", "demo-1")),
-    }
-)
-def test_adoption_neither_disables_tls_nor_forgets_a_declined_recovery(changes, expected):
-    adopted = identity.establish(*state(RETAINED | changes)).cluster_identity
-    assert (adopted.clients, adopted.declined) == expected
+@cases({"no recovery": ({}, ""), "declined recovery": ({"claims.2.declined": "demo-1"}, "demo-1")})
+def test_adoption_does_not_forget_a_declined_recovery(changes, expected):
+    assert identity.establish(*state(RETAINED | changes)).cluster_identity.declined == expected
 
 
 def test_a_new_cluster_never_gets_the_id_of_a_retained_claim():

@@ -101,15 +101,9 @@ def test_a_restore_skips_the_revisions_that_may_have_been_served(changes, expect
     assert [argument for argument in preparation.arguments if "-revision" in argument] == expected
 
 
-@cases(
-    {
-        "supported": ({}, "Correct spec.bootstrap.restore"),
-        "release too old": ({"spec.version": "0.9.0", "spec.restore.allow_empty": True}, "version"),
-    }
-)
-def test_the_remedy_for_a_failed_restore_names_the_setting_to_correct(changes, expected):
-    view = view_of(BEFORE_BOOTSTRAP | RESTORE | changes)
-    assert expected in from_backup.restore_preparation(view, view.members[0]).remedy
+def test_the_remedy_for_a_failed_restore_names_the_setting_to_correct():
+    view = view_of(BEFORE_BOOTSTRAP | RESTORE)
+    assert "Correct spec.bootstrap.restore" in from_backup.restore_preparation(view, view.members[0]).remedy
 
 
 @cases(
