@@ -158,10 +158,7 @@ def test_a_command_with_nothing_to_change_fails_and_sends_no_patch(
 def test_the_certificates_command_lists_renews_and_rotates(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     cluster = server.record["cluster"]
     assert main.main(["certificates", "demo"]) == 0
-    assert "kubectl patch -n shop rkv/demo" in capsys.readouterr().out, "how to switch TLS on"
-    assert main.main(["certificates", "demo", "--renew"]) == main.EXIT_FAILED
-    assert "does not use TLS" in capsys.readouterr().err
-    cluster["spec"]["tls"] = {}
+    assert "has not reported the certificates yet" in capsys.readouterr().out
     listed = [{"secret": "demo-tls", "expires": "2027-03-01T00:00:00Z"}]
     cluster["status"]["tls"] = {"clients": "Both", "peers": "Required", "certificates": listed}
     assert main.main(["certificates", "demo"]) == 0

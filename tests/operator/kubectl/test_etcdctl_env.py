@@ -55,8 +55,8 @@ def test_the_variables_come_from_one_secret_and_replace_earlier_ones(server, cap
     assert evaluated(capsys.readouterr().out) == expected
 
 
-def test_an_open_cluster_of_an_earlier_version_needs_no_secret(server, capsys):
-    server.record["cluster"]["spec"]["version"] = "0.9.0"
+def test_an_open_cluster_without_tls_needs_no_secret(server, capsys):
+    server.record["cluster"]["spec"] |= {"version": "0.8.0", "auth": {"enabled": False}}
     for member in server.record["cluster"]["status"]["members"]:
         member["tls"] = False
     assert main.main(["etcdctl-env", "demo"]) == 0

@@ -32,7 +32,9 @@ def test_the_pod_mounts_the_members_volumes_read_only_at_the_same_paths(buffer: 
     pod = salvage.pod(_stopped(buffer), None, with_log_buffer=True)["spec"]
     (container,), (node,) = pod["containers"], original["containers"]
     *inputs, output = container["volumeMounts"]
-    assert inputs == [{**mount, "readOnly": True} for mount in node["volumeMounts"] if mount["name"] != "admin"]
+    assert inputs == [
+        {**mount, "readOnly": True} for mount in node["volumeMounts"] if mount["name"] in ("data", "ring")
+    ]
     assert [volume["name"] for volume in pod["volumes"]] == [mount["name"] for mount in (*inputs, output)]
     assert str(salvage_parser().parse_args(container["args"][1:]).output.parent) == output["mountPath"]
     assert ("node-2" in str(pod.get("affinity"))) == bool(buffer.host_path)

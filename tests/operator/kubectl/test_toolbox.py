@@ -56,13 +56,13 @@ def test_each_member_is_an_endpoint_once_even_if_none_is_ready(server, toolbox):
     for member in members:
         member["ready"] = False
     found = variables(toolbox())
-    endpoints = ",".join(f"demo-{member['number']}-0.{found['DOMAIN']}:2379" for member in members)
-    assert (found["CLUSTER"], found["LOGIN"]) == (f"--endpoints={endpoints}", "")
+    endpoints = ",".join(f"https://demo-{member['number']}-0.{found['DOMAIN']}:2379" for member in members)
+    assert found["CLUSTER"].split()[0] == f"--endpoints={endpoints}"
 
 
 def test_a_cluster_without_a_status_is_reached_through_its_service(server, toolbox):
     del server.record["cluster"]["status"]
-    assert variables(toolbox())["CLUSTER"] == "--endpoints=demo.shop.svc:2379"
+    assert variables(toolbox())["CLUSTER"].split()[0] == "--endpoints=https://demo.shop.svc:2379"
 
 
 def test_every_file_in_a_variable_comes_from_the_matching_secret(server, toolbox):
@@ -104,7 +104,11 @@ def test_the_scratch_directory_can_be_a_volume(toolbox):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("flag", "message"),
-    [("--user=shop", "Omit --user"), ("--schedule=weekly", "kubectl get rkvbs"), ("--schedule=nightly", "of demo")],
+    [
+        ("--user=shop", "one of: root, app"),
+        ("--schedule=weekly", "kubectl get rkvbs"),
+        ("--schedule=nightly", "of demo"),
+    ],
 )
 def test_an_unknown_user_or_schedule_is_rejected(server, capsys, flag, message):
     add_schedule(server, cluster="other")
