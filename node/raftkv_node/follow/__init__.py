@@ -6,5 +6,6 @@ The command is a client of both clusters. It opens a watch on all keys of the so
 
 The command does not depend on any local state. It can be killed at any time, and resumes from the position that the
 replica cluster reports (`replicator`). `cutover` ends the replication without losing a write. It compares both
-clusters before the replica cluster accepts writes from clients. `promotion` ends it without the source.
+clusters before the replica cluster accepts writes from clients. `promotion` ends it without the source, and
+`lost_source` then waits for the source to return.
 """

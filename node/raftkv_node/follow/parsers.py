@@ -59,7 +59,8 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument(
         "--source-is-closed",
         action="store_true",
-        help="with --cutover: confirm that no client can reach the source, and skip that check",
+        help="with --cutover: confirm that no client can reach the source, and skip that check; with --promote: "
+        "neither check nor fence the source, as a drill requires",
     )
     command.add_argument(
         "--closed-seconds",
@@ -72,7 +73,7 @@ def parser() -> argparse.ArgumentParser:
     command.add_argument(
         "--promote",
         action="store_true",
-        help="open the replica cluster for writes without contacting the source; raises the revision, and "
+        help="open the replica cluster for writes, unless --source still serves reads; raises the revision, and "
         "marks the earlier revisions as compacted",
     )
     command.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")

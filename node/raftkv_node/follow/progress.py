@@ -29,6 +29,11 @@ class Progress:
         self._errors = Counter(
             "raftkv_follow_internal_errors", "Bugs after which a thread was restarted", registry=registry
         )
+        self.source_accepts_writes = Gauge(
+            "raftkv_follow_source_accepts_writes",
+            "1 if the source of a promoted cluster has no fence, so that both clusters accept writes",
+            registry=registry,
+        )
         self._lag.set_function(lambda: self.lag_seconds)
         self.source_revision = 0
         self.revision = 0
@@ -44,6 +49,10 @@ class Progress:
         """The time for which the source has had, or may have had, changes that the replica cluster lacks."""
         seconds = time.monotonic() - self._up_to_date_at
         return 0.0 if self.revision >= self.source_revision and seconds < SILENT_SECONDS else seconds
+
+    def stop_following(self) -> None:
+        """Reports no lag from now on, because the cluster no longer follows its source."""
+        self._lag.set_function(lambda: 0.0)
 
     def report_thread(self, failure: threading.ExceptHookArgs) -> None:
         """Counts and prints a thread's exception, as `threading.excepthook`."""

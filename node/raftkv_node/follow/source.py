@@ -16,6 +16,7 @@ import grpc
 from raftkv_node.api.errors import DATA_DISPUTED
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.spool import Spool
+from raftkv_node.follow.users import AuthStatus, auth_status
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import (
     ABSENT_KEY,
@@ -203,17 +204,17 @@ class Source:
         except grpc.RpcError as error:
             raise stream_error(error, self.remote.access) from error
 
-    def members(self) -> int:
-        """Returns the number of members."""
-        return len(self._unary("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
+    def members(self) -> list[rpc_pb2.Member]:
+        """Returns all members, including learners."""
+        return list(self._unary("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
 
-    def auth_revision(self) -> int:
-        """Returns the auth revision, which counts the changes to users and roles.
+    def auth_status(self) -> AuthStatus:
+        """Returns a value that changes with every change to users, roles or the use of authentication.
 
         Raises `RemoteError` if the cluster does not report it, like etcd 3.4.
         """
         try:
-            return int(self._unary("Auth", "AuthStatus", rpc_pb2.AuthStatusRequest()).authRevision)
+            return auth_status(self.remote)
         except RemoteError as error:
             if "unknown method" not in str(error):
                 raise

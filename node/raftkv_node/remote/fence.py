@@ -17,6 +17,19 @@ FENCE_MEMBER_ID: Final = FENCE
 
 An alarm under another ID is a separate fence. The cluster rejects writes while any fence is active.
 """
+MOVED_PREFIX: Final = 0x4D4F56
+"""The top 24 bits of the ID of a fence whose cluster is being replaced by a replica cluster.
+
+The operator and the alerts recognize it. Unlike under `FENCE_MEMBER_ID`, the members become unready, because their data
+is about to be outdated.
+"""
+_FIELD_BITS: Final = 20
+
+
+def moved_fence(replica_id: int = 0, claim: int = 0) -> int:
+    """Returns the ID of the fence for a replica cluster's claim. Other replica clusters and claims get other IDs."""
+    replica_bits, claim_bits = replica_id >> (64 - _FIELD_BITS), claim % (1 << _FIELD_BITS)
+    return (MOVED_PREFIX << _FIELD_BITS | replica_bits) << _FIELD_BITS | claim_bits
 
 
 def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmResponse:

@@ -22,7 +22,7 @@ class Follow:
     cutover: bool = False
     source_is_closed: bool = False
     promote: bool = False
-    """Whether the replica cluster is to accept writes without contacting its source."""
+    """Whether the replica cluster is to accept writes although its source cannot be reached."""
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
@@ -57,10 +57,14 @@ class FollowerPlan:
     failed: str = ""
     """Why the requested cutover is no longer attempted. Empty if it has not failed."""
     promote: bool = False
+    refusal: str = ""
+    """Why the requested promotion is no longer attempted. Empty unless the source was found running."""
 
     def encode(self) -> str:
         """Encodes the plan as the value of the annotation."""
-        return json.dumps(asdict(self), separators=(",", ":"))
+        # An empty refusal is omitted, so that an operator upgrade does not restart the pod.
+        fields = {name: value for name, value in asdict(self).items() if value or name != "refusal"}
+        return json.dumps(fields, separators=(",", ":"))
 
     @classmethod
     def decode(cls, text: str) -> Self:
@@ -68,6 +72,7 @@ class FollowerPlan:
         try:
             found = json.loads(text)
             members = tuple(map(int, found["members"]))
-            return cls(bool(found["cutover"]), members, str(found["failed"]), bool(found.get("promote")))
+            promote, refusal = bool(found.get("promote")), str(found.get("refusal", ""))
+            return cls(bool(found["cutover"]), members, str(found["failed"]), promote, refusal)
         except (ValueError, KeyError, TypeError):
             return cls()

@@ -14,6 +14,7 @@ from raftkv_operator.observe.state import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
 REASON_CORRUPT: Final = "CorruptAlarm"
+REASON_MOVED: Final = "Moved"
 REASON_VOLUME_FULL: Final = "VolumeFull"
 REASON_LOG_BUFFER_FULL: Final = "LogBufferFull"
 
@@ -41,7 +42,21 @@ _ALARMS: Final = {
 _LOG_ALARM_PREFIX: Final = "ADR_"
 """A log alarm affects one member. It blocks writes only if that member leads or is needed for the quorum."""
 _FENCE_IDS: Final = (constants.FENCE_ID - 1, constants.FENCE_ID)
-"""Member ids under which ``raftkv`` and the operator stop writes on purpose, for a cutover or a restore."""
+"""Member ids under which ``raftkv`` and the operator stop writes on purpose, for a final backup or a restore."""
+MOVED_PREFIX: Final = 0x4D4F56
+"""The top 24 bits of the member IDs under which ``raftkv follow`` fences its source."""
+_MOVED: Final = Finding(
+    REASON_MOVED,
+    "This cluster has moved to a replica cluster, whose cutover or promotion has fenced it. Its data is intact, but it "
+    "rejects writes and no pod is ready. Keep the CORRUPT alarm, which is the fence",
+    Remedy(
+        "UpdateClients",
+        "When the new cluster accepts writes, point the clients to it, and set spec.replicas of this cluster to 0",
+    ),
+    stalls=True,
+)
+UNREADY_REASONS: Final = (REASON_CORRUPT, REASON_MOVED)
+"""The reasons of the alarms that make every pod unready."""
 
 
 def active_alarm(observed: Observed) -> Finding | None:
@@ -56,6 +71,9 @@ def active_alarm(observed: Observed) -> Finding | None:
         if node.cluster_id == cluster_identity.cluster_id
         for item in node.alarms
     }
+    # The advice for any other alarm could include `etcdctl alarm disarm`, which would also remove the fence.
+    if any(name == "CORRUPT" and about >> 40 == MOVED_PREFIX and about not in members for name, about in raised):
+        return _MOVED
     for alarm in _ALARMS:
         # A stalled disk also fills the log buffer, but a lower write rate would not help.
         if alarm == "ADR_RING_FULL" and (stall := blocking_stall(observed)):
@@ -98,6 +116,6 @@ def _explains_wait(alarm: Finding, summary: DecisionSummary, *, all_respond: boo
     """Returns whether the operator waits for something that cannot happen until the alarm is cleared."""
     if not all_respond:
         return False
-    if alarm.reason == REASON_CORRUPT:  # This alarm makes every pod unready.
+    if alarm.reason in UNREADY_REASONS:
         return summary.kind in ("Starting", "Restart")
     return alarm.reason == REASON_DISK_STALLED and summary.kind == "CatchUp"

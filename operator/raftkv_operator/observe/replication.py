@@ -21,8 +21,13 @@ PROGRESS_TIMEOUT_SECONDS: Final = 30
 """
 PROMOTION_MARK: Final = 1 << 62
 """Amount that `raftkv follow --promote` adds to the source's revision, to record that a promotion has begun."""
-MISSED_WRITES: Final = "accepted writes after the takeover"
-"""The part of the status message that marks a cutover with lost writes."""
+MISSED_WRITES: Final = "missing here"
+"""The part of the status message that marks writes or changes of users that only the source has."""
+TWO_WRITERS: Final = "both accept writes"
+"""The part of the status message that marks a promoted cluster whose source has no fence."""
+SOURCE_IS_RUNNING: Final = "the source is still running"
+"""The part of the exit message with which `raftkv follow` refuses a promotion."""
+_CLOSE_HINT: Final = "When the source is permanently stopped, set spec.bootstrap.follow.sourceIsClosed to true"
 _PROMOTE_HINT: Final = (
     "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
     "were not replicated"
@@ -39,6 +44,16 @@ class FollowPhase(Enum):
     TAKING_OVER = 4
 
 
+class SourceState(Enum):
+    """The state of a promoted cluster's source. It mirrors the protocol's ``FormerSource.State``."""
+
+    UNWATCHED = 0
+    LOST = 1
+    FENCED = 2
+    RUNNING = 3
+    CLOSED = 4
+
+
 @dataclass(frozen=True, slots=True)
 class FollowState:
     """Replication progress as reported by the replica cluster's leader."""
@@ -53,6 +68,15 @@ class FollowState:
     """Revisions that the source wrote after the takeover, because something removed its fence."""
     is_marked: bool = False
     """Whether a promotion has begun at any time."""
+    missed_users: str = ""
+    """The users and roles that changed in the source after the takeover, as a phrase."""
+    source_state: SourceState = SourceState.UNWATCHED
+    has_two_writers: bool = False
+    """Whether the source of this promoted cluster had no fence when it last answered."""
+    source_error: str = ""
+    """Why `raftkv follow` cannot use the source. Empty if it has reported no problem since its last progress."""
+    is_source_unreachable: bool = False
+    """Whether that error means that no endpoint responded."""
 
     @property
     def is_promoting(self) -> bool:
@@ -98,6 +122,24 @@ class Following:
         state = self.state
         return state is None or not (state.phase is FollowPhase.OPENED or state.has_own_data)
 
+    @property
+    def is_switching(self) -> bool:
+        """Whether the cluster may begin to accept writes at any moment, and will then need its users at once."""
+        plan = self.follower.plan if self.follower is not None else FollowerPlan()
+        if self.state is None or self.state.phase not in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
+            return False
+        return plan.promote or (plan.cutover and not self.state.source_error)
+
+    def watches_source(self, follow: Follow | None) -> bool:
+        """Returns whether the cluster was promoted, and its follower must stay in case the source returns."""
+        if follow is None or follow.source_is_closed or self.state is None or not self.is_in(FollowPhase.OPENED):
+            return False
+        return self.state.source_state not in (SourceState.UNWATCHED, SourceState.CLOSED)
+
+    def needs_follower(self, follow: Follow | None) -> bool:
+        """Returns whether the follower may still have work to do."""
+        return self.in_progress or self.watches_source(follow)
+
     def is_in(self, phase: FollowPhase) -> bool:
         """Returns whether the leader has reported ``phase``."""
         return self.state is not None and self.state.phase is phase
@@ -125,6 +167,8 @@ class Stage:
     text: str
     steady: bool = False
     """Whether this is a steady state: nothing is wrong, and nothing further happens without the user."""
+    warns: bool = False
+    """Whether the user must know the text although the cluster is independent of its source."""
 
 
 def stage(follow: Follow | None, found: Following | None) -> Stage | None:
@@ -144,13 +188,15 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
     silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
     if follow is not None and state.is_promoting:
         return _promoting(found.follower, source, pod_error)
+    source_error = _source_error(state)
     match state.phase:
         case FollowPhase.NONE if follow is not None and follow.promote:
             text = f"this cluster has no data to promote: remove spec.bootstrap.follow.promote to follow {source}"
             return Stage("PromotionFailed", text)
         case FollowPhase.NONE:
             text = f"waiting for a snapshot of {source}"
-            return Stage("Waiting", _with_pod_error(text, pod_error)) if follow is not None else None
+            text = _with_pod_error(text, pod_error or state.source_error)
+            return Stage("Waiting", text) if follow is not None else None
         case FollowPhase.LOADING:
             text = f"loading a snapshot of {source}. Members do not serve clients until it is loaded"
             if follow is not None and follow.promote:
@@ -159,12 +205,37 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
         case FollowPhase.FOLLOWING if follow is not None and follow.promote:
             return _promoting(found.follower, source, pod_error)
         case FollowPhase.FOLLOWING:
-            return _following(follow, found, source, pod_error, silent)
+            return _following(follow, found, pod_error, source_error, silent)
         case FollowPhase.TAKING_OVER:
             text = _taking_over(follow, found.follower, source)
             return Stage("TakingOver", _with_pod_error(text + _missed_writes(state), pod_error))
         case FollowPhase.OPENED:
-            return Stage("Done", f"this cluster has replaced {source}{_missed_writes(state)}", steady=True)
+            text = f"this cluster has replaced {source}{_missed_writes(state)}"
+            if follow is None or not found.watches_source(follow):
+                return Stage("Done", text, steady=True)
+            error = pod_error or state.source_error
+            text = _with_pod_error(f"{text}. {_lost_source(follow, state)}. {_CLOSE_HINT}", error)
+            return Stage("Done", text, steady=True, warns=bool(state.has_two_writers or state.missed or error))
+
+
+def _lost_source(follow: Follow, state: FollowState) -> str:
+    if state.has_two_writers:
+        return (
+            f"This cluster and the source {TWO_WRITERS}. The source was not fenced, because it may have kept running. "
+            "Unless this is a drill, fence it with the source's credentials, for example in its toolbox: raftkv "
+            f"snapshot save source.db --stop-writes --endpoints={','.join(follow.endpoints)}"
+        )
+    if state.source_state is SourceState.LOST:
+        return "If the source was down, it is fenced when it returns"
+    return "The source has returned and is fenced"
+
+
+def _source_error(state: FollowState) -> str:
+    """Returns the sentences about a source that the follower cannot use. Only an unreachable one may be lost."""
+    if not state.source_error:
+        return ""
+    is_lost = state.is_source_unreachable and state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
+    return _with_pod_error("", state.source_error) + (f". {_PROMOTE_HINT}" if is_lost else "")
 
 
 def _taking_over(follow: Follow | None, follower: FollowerView | None, source: str) -> str:
@@ -186,26 +257,39 @@ def _taking_over(follow: Follow | None, follower: FollowerView | None, source: s
 
 
 def _missed_writes(state: FollowState) -> str:
-    if not state.missed:
-        return ""
-    return (
-        f". The source {MISSED_WRITES}: its revisions {state.missed[0]} to {state.missed[-1]} are missing here. Keep "
-        f"the source's data, list them there with etcdctl watch --prefix '' --rev={state.missed[0]}, and repeat the "
-        "writes that are still needed"
-    )
+    text, when = "", "before it was fenced" if state.is_marked else "after the takeover"
+    if state.missed:
+        text += (
+            f". The source accepted writes {when}: its revisions {state.missed[0]} to {state.missed[-1]} are "
+            f"{MISSED_WRITES}. Keep the source's data, list them there with etcdctl watch --prefix '' "
+            f"--rev={state.missed[0]}, and repeat the writes that are still needed"
+        )
+    if state.missed_users:
+        text += (
+            f". The source's users or roles changed after the takeover, and the change is {MISSED_WRITES}: "
+            f"{state.missed_users}. Repeat it in this cluster"
+        )
+    return text
 
 
 def _promoting(follower: FollowerView | None, source: str, pod_error: str) -> Stage:
+    if follower is not None and follower.plan.refusal:
+        text = (
+            f"the promotion was refused, and this cluster still follows {source}. To lose no write, replace promote "
+            "with cutover in spec.bootstrap.follow. For a drill, set sourceIsClosed to true, which leaves the source "
+            "alone. If the source has failed since, set promote to false and then to true"
+        )
+        return Stage("PromotionFailed", _with_pod_error(text, follower.plan.refusal))
     if follower is not None and follower.plan.promote and follower.failures >= MAX_CUTOVER_ATTEMPTS:
         return Stage(
             "PromotionFailed",
             _with_pod_error("this cluster cannot be promoted and rejects writes", follower.last_failure),
         )
-    text = f"this cluster is being promoted: keep clients away from {source}, which is not fenced"
+    text = f"this cluster is being promoted: keep clients away from {source}"
     return Stage("Promoting", _with_pod_error(text, pod_error))
 
 
-def _following(follow: Follow | None, found: Following, source: str, pod_error: str, silent: bool) -> Stage:
+def _following(follow: Follow | None, found: Following, pod_error: str, source_error: str, silent: bool) -> Stage:
     plan = found.follower.plan if found.follower is not None else FollowerPlan()
     if follow is None:
         text = (
@@ -213,22 +297,20 @@ def _following(follow: Follow | None, found: Following, source: str, pod_error: 
             "Add spec.bootstrap.follow again, with promote: true if the cluster should accept writes"
         )
         return Stage("Following", text, steady=True)
+    source = follow.source
     if follow.cutover and plan.failed:
         text = (
             f"the cutover failed {MAX_CUTOVER_ATTEMPTS} times ({plan.failed}), and this cluster still follows {source}"
         )
-        return Stage("CutoverFailed", text)
+        return Stage("CutoverFailed", text + source_error)
     if follow.cutover:
         text = f"cutting over: comparing all keys, after which {source} is fenced and writes pause briefly"
-        if silent:
-            text = f"the cutover is waiting for {source}, which is not responding. {_PROMOTE_HINT}"
+        if source_error:
+            return Stage("CuttingOver", f"the cutover cannot use {source}{source_error}")
         return Stage("CuttingOver", _with_pod_error(text, pod_error))
     if silent:
-        text = (
-            f"no replication progress from {source} has been reported recently. Check the log of the follower pod. "
-            f"{_PROMOTE_HINT}"
-        )
-        return Stage("Following", _with_pod_error(text, pod_error))
+        text = f"no replication progress from {source} has been reported recently. Check the log of the follower pod"
+        return Stage("Following", text + source_error if source_error else _with_pod_error(text, pod_error))
     disarm_hint = (
         ". If the source still rejects writes after a canceled cutover, run etcdctl alarm disarm on the source"
     )
@@ -245,4 +327,5 @@ def _with_pod_error(text: str, pod_error: str) -> str:
 
 def done(status: ClusterStatus) -> bool:
     """Returns whether the status records the migration as complete, in which case the members need not be queried."""
-    return bool((status.get("follow") or {}).get("phase") == "Done")
+    follow = status.get("follow") or {}
+    return follow.get("phase") == "Done" and not follow.get("source")

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from raftkv_operator.api.crd_status import ClusterStatus, FollowStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
-from raftkv_operator.observe.replication import FollowPhase, stage
+from raftkv_operator.decide.security.users import ChangeAccounts
+from raftkv_operator.observe.replication import FollowPhase, Stage, done, stage
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
+
+_ACCEPTS_WRITES: Final = ("TakingOver", "Done")
+"""The phases in which the manual has the user switch the clients."""
 
 
 def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> FollowStatus | None:
@@ -20,11 +26,17 @@ def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> 
     ):
         return before if spec is None or spec.follow is not None else None
     current, state = stage(spec.follow, observed.following), observed.following.state
-    if current is None or (spec.follow is None and current.phase == "Done"):
+    # Without this status, nothing would observe and delete a follower that is still running.
+    is_forgotten = spec.follow is None and observed.following.follower is None
+    if current is None or (is_forgotten and current.phase == "Done"):
         return None
-    same = before is not None and before.get("phase") == current.phase
-    if same and current.phase == "Done":
+    if done(old) and current.phase == "Done":
         return before  # The members are no longer asked, and the message may name missed revisions.
+    was_announced = before is not None and before.get("phase") in _ACCEPTS_WRITES
+    if current.phase in _ACCEPTS_WRITES and not was_announced and _applies_users(observed):
+        text = "this cluster is applying the users and passwords of its own Secrets"
+        current = Stage("Promoting" if state is not None and state.is_marked else "CuttingOver", text)
+    same = before is not None and before.get("phase") == current.phase
     found: FollowStatus = {
         "phase": current.phase,
         "message": sentence(current.text),
@@ -33,7 +45,15 @@ def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> 
     if state is not None and state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
         newest = max(state.source_revision, state.revision)
         found |= {"revision": state.revision, "sourceRevision": newest, "behind": newest - state.revision}
+    if state is not None and observed.following.watches_source(spec.follow):
+        found["source"] = state.source_state.name.capitalize()
     return found
+
+
+def _applies_users(observed: Observed) -> bool:
+    """Returns whether a Secret of this cluster may not work yet. A step that keeps failing is reported elsewhere."""
+    possible = (step for step in observed.security.auth.due if not step.unknown_role)
+    return any(ChangeAccounts(step).task not in observed.actions.deferred for step in possible)
 
 
 def phase(spec: ClusterSpec | None, observed: Observed) -> str:

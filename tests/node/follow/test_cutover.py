@@ -9,11 +9,13 @@ from raftkv_node.follow import cutover, fence_monitor, source_shutdown
 from raftkv_node.follow.comparison import ClustersDiffer, compare_changes, compare_keys
 from raftkv_node.follow.fence_monitor import MissedWrites
 from raftkv_node.follow.target import FOLLOWING, OPENED, TAKING_OVER
+from raftkv_node.follow.users import AuthStatus
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.admin_pb2 import FollowState
 from raftkv_node.remote.client import Access, RemoteError
 
 SOURCE_ID, REVISION, CLAIM = 7, 5, 2
+MEMBER = rpc_pb2.Member(clientURLs=["http://a"])
 ONE_KEY = rpc_pb2.RangeResponse(kvs=[{"key": b"a"}])
 
 
@@ -30,9 +32,11 @@ class Clusters:
         self.remote.limited.return_value = self.target.remote.limited.return_value = self.remote
         self.progress = Mock(log=self.lines.append)
         self.replicator = Mock(target=self.target, progress=self.progress, catch_up=lambda *_: REVISION)
-        self.replicator.source = Mock(remote=self.remote, members=lambda: 1)
+        self.replicator.source = Mock(remote=self.remote, members=lambda: [rpc_pb2.Member()])
         self.replicator.source.cluster_id_and_revision.return_value = (SOURCE_ID, REVISION)
         self.replicator.replica.cluster_id_and_revision.return_value = (0, REVISION)
+        self.replicator.replica.auth_status.return_value = AuthStatus(1, False)
+        self.target.leases.return_value.ids = []
         self.replicator.leases.compare.return_value = (0, 0)
 
     def _step(self, phase, **_fields):
@@ -52,6 +56,7 @@ class Clusters:
 def clusters(monkeypatch):
     clusters = Clusters()
     monkeypatch.setattr(cutover, "ShutdownMonitor", lambda *_: clusters.shutdown)
+    monkeypatch.setattr(cutover, "moved_fence", lambda _replica_id, claim: claim)
     monkeypatch.setattr(fence_monitor, "Remote", lambda _access: clusters.remote)
     return clusters
 
@@ -74,7 +79,7 @@ def test_a_cutover_runs_only_its_remaining_steps(clusters, phase, is_closed, fen
 @pytest.mark.parametrize(
     ("fault", "fence_seconds", "problem"),
     [
-        ({"source.members": lambda: 3}, 600, "must list the endpoints of all"),
+        ({"source.members": lambda: [MEMBER] * 2}, 600, "must list the endpoints of all.* advertise http://a,http://a"),
         ({"source.cluster_id_and_revision": lambda: (SOURCE_ID, REVISION + 1)}, 600, "accepted a write"),
         ({"check_watch.side_effect": RemoteError("the watch failed")}, 600, "the watch failed"),
         ({"target.remote.limited.return_value": Mock(call=lambda *_: ONE_KEY)}, 600, "differs"),
@@ -151,6 +156,16 @@ def test_a_missing_fence_is_raised_only_on_the_source_of_a_running_cutover(
     clusters.header.cluster_id, clusters.state.phase, clusters.fences = cluster_id, phase, set(fences)
     fence_monitor.FenceMonitor(clusters.remote.access, clusters.target, REVISION, clusters.progress).check("member")
     assert (clusters.fences != fences) == is_raised
+
+
+@pytest.mark.parametrize("took_over", [False, True])
+def test_a_login_that_the_source_has_revoked_since_the_takeover_fails_the_cutover(clusters, took_over):
+    clusters.remote.call = Mock(side_effect=RemoteError("etcdserver: authentication failed"))
+    auth = AuthStatus(1, True) if took_over else None
+    monitor = fence_monitor.FenceMonitor(clusters.remote.access, clusters.target, REVISION, clusters.progress, auth)
+    monitor.check("member")
+    with pytest.raises(MissedWrites, match="the login of raftkv follow") if took_over else nullcontext():
+        monitor.finish()
 
 
 def test_a_fence_that_cannot_be_checked_is_reported_once(clusters):

@@ -1,6 +1,6 @@
 """A promotion raises the revision exactly once, wherever it is interrupted, and reuses no revision."""
 
-from contextlib import closing, suppress
+from contextlib import closing, nullcontext, suppress
 from unittest.mock import Mock
 
 import pytest
@@ -11,7 +11,10 @@ from raftkv_node.follow.replicator import Replicator
 from raftkv_node.follow.snapshot_loader import SNAPSHOT
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Overtaken, Target
 from raftkv_node.pb import admin_pb2
-from raftkv_node.remote.client import RemoteError
+from raftkv_node.remote.client import RemoteError, Unreachable
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.services.follow import propose_step
+from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK
 from raftkv_node.store.encoding import record, record_id
 from raftkv_node.store.errors import EtcdError
 
@@ -196,6 +199,73 @@ def test_a_downloaded_snapshot_is_loaded_before_the_promotion(driver, follower, 
     monkeypatch.setattr(promotion, "finish_loading", lambda target, *_: target.step(FOLLOWING, revision=4))
     run(driver, buffer=tmp_path)
     check_promoted(driver, (b"a", b"k", b"z"))
+
+
+FORMER = admin_pb2.FormerSource
+
+
+@pytest.mark.parametrize("begun_by_0_9_0", [False, True])
+def test_only_a_promotion_that_records_its_intent_from_the_start_can_fence(driver, follower, begun_by_0_9_0):
+    if begun_by_0_9_0:
+        follower.step(FOLLOWING, source_revision=PROMOTION_MARK + SOURCE_REVISION, claims=True)
+    assert ("will not be fenced" in run(driver)) == begun_by_0_9_0
+    driver.reopen()
+    assert follower.fetch_state().former_source.state == (FORMER.UNWATCHED if begun_by_0_9_0 else FORMER.LOST)
+
+
+@pytest.mark.parametrize(("first", "second"), [(FORMER.RUNNING, FORMER.FENCED), (FORMER.FENCED, FORMER.RUNNING)])
+def test_the_first_decision_about_the_source_is_final_until_it_is_closed(driver, follower, first, second):
+    run(driver)
+    for reported, stored in ((first, first), (second, first), (FORMER.CLOSED, FORMER.CLOSED), (first, FORMER.CLOSED)):
+        follower.record_former_source(state=reported)
+        assert follower.state.former_source.state == stored
+
+
+@pytest.mark.parametrize(
+    ("result", "is_refused"),
+    [
+        (Mock(cluster_id=7), True),
+        (RemoteError("authentication failed"), True),
+        (Mock(cluster_id=8), False),
+        (Unreachable("no leader"), False),
+    ],
+)
+def test_a_source_that_may_be_serving_refuses_the_promotion(driver, follower, monkeypatch, result, is_refused):
+    monkeypatch.setattr(promotion, "Remote", lambda _: Mock(read_header=Mock(side_effect=[result])))
+    with pytest.raises(RemoteError, match="still running") if is_refused else nullcontext():
+        promote(Target(Replica(driver)), Mock(), None, Mock())
+    assert (follower.fetch_state().source_revision < PROMOTION_MARK) == is_refused
+
+
+@pytest.mark.parametrize("error", [Unreachable("the source: timeout"), RemoteError("the source: denied")])
+def test_a_problem_of_the_source_is_reported_until_replication_continues(follower, error):
+    follower.report_source_problem(error)
+    problem = follower.fetch_state().source_problem
+    assert (problem.error, problem.is_unreachable) == (str(error), isinstance(error, Unreachable))
+    follower.step(FOLLOWING)
+    assert not follower.state.source_problem.error
+
+
+@pytest.mark.parametrize("level", [4, 5])
+def test_l5_the_source_is_recorded_only_from_feature_level_5(level):
+    member = Mock(feature_level=level)
+    propose_step(
+        member, Mock(spec=ClientCall, call_id=1), admin_pb2.FollowStep(former_source={"state": FORMER.LOST}), 0.0
+    )
+    (payload,) = member.writes.accept.call_args.args[2]
+    assert admin_pb2.FollowStep.FromString(payload).HasField("former_source") == (level == 5)
+
+
+def test_a_follower_whose_step_reaches_a_promoted_cluster_does_not_fail(driver, follower, tmp_path):
+    def promote_and_replicate(_done):
+        run(driver)
+        follower.step(FOLLOWING, source_revision=SOURCE_REVISION)
+
+    source = Mock(cluster_id_and_revision=lambda: (7, SOURCE_REVISION), is_disputed=lambda: False)
+    replicator = Replicator(source, follower, tmp_path, 1 << 20, Mock())
+    follower.remote.login_refused, replicator._proven, replicator.follow = False, True, promote_and_replicate
+    replicator.run(lambda: False)
+    assert follower.state.phase == OPENED
 
 
 def test_only_a_replica_cluster_is_promoted(driver):

@@ -29,7 +29,7 @@ def replicator(tmp_path, monkeypatch):
     source = MagicMock(is_disputed=lambda: False, cluster_id_and_revision=lambda: (SOURCE_ID, REVISION))
     source.snapshot.side_effect, source.watch.return_value.ended = download, None
     state = FollowState(phase=FOLLOWING, revision=REVISION, source_cluster_id=SOURCE_ID)
-    target = MagicMock(state=state, fetch_state=lambda: state)
+    target = MagicMock(state=state, fetch_state=lambda *_: state, is_promoting=False)
     target.remote.login_refused = False
     made = Replicator(source, target, tmp_path, 1 << 20, MagicMock())
     made.follow, made._copy_users = MagicMock(), MagicMock()
@@ -58,9 +58,9 @@ def test_a_matching_replica_is_compared_once_and_resumes_without_a_snapshot(repl
 
 
 def test_older_users_that_a_second_process_has_sent_are_replaced(replicator):
-    replicator.source.auth_revision.return_value = 6
+    replicator.source.auth_status.return_value = 6
     for in_replica, copies in ((6, 0), (5, 1), (6, 1)):
-        replicator.replica.auth_revision = MagicMock(return_value=in_replica)
+        replicator.replica.auth_status = MagicMock(return_value=in_replica)
         replicator._follow_users()
         assert replicator._copy_users.call_count == copies
 

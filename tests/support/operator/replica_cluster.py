@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import DEPLOYMENTS
-from raftkv_operator.observe.replication import FollowPhase, FollowState
+from raftkv_operator.observe.replication import SOURCE_IS_RUNNING, FollowPhase, FollowState, SourceState
 
 from tests.support.operator.rules import NAME, ViolationError
 
@@ -38,10 +38,15 @@ class Move:
     is_marked: bool = False
     """Whether a promotion has begun."""
 
+    source_state: SourceState = SourceState.UNWATCHED
+    source_serves: bool = False
+    """Whether the source serves reads during a promotion."""
+    reports: dict[str, Any] = field(default_factory=dict)
+    """Further fields of the state, which the follower has reported."""
+
     def state(self) -> FollowState:
-        return FollowState(
-            self.phase, self.revision, 100, self.silent_seconds, self.claims, self.missed, self.is_marked
-        )
+        fields = (self.phase, self.revision, 100, self.silent_seconds, self.claims, self.missed, self.is_marked)
+        return FollowState(*fields, source_state=self.source_state, **self.reports)
 
     def check(self, world: World, body: Object | None) -> None:
         """Checks that the follow Deployment may be created, updated or, if `body` is None, deleted."""
@@ -53,6 +58,10 @@ class Move:
             return
         if follow is None:
             raise ViolationError("nobody has asked to follow anybody")
+        if self.phase is FollowPhase.OPENED and self.source_state is not SourceState.UNWATCHED:
+            if follow.get("sourceIsClosed"):
+                raise ViolationError("a follower could fence a source that was declared closed")
+            return
         if self.phase is FollowPhase.OPENED or (self.phase is FollowPhase.NONE and self.revision > 1):
             raise ViolationError("a follower for a cluster of its own")
         if self.is_marked and not self._promotes(body):
@@ -75,19 +84,15 @@ class Move:
         if body is None or not body["spec"] or not any(raft.leader for raft in world.clusters.values()):
             return
         cuts_over = self._cuts_over(body)
-        closed = self.closed or "--source-is-closed" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+        declared_closed = "--source-is-closed" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+        closed = self.closed or declared_closed
         if self.phase is FollowPhase.NONE:
             self.phase = FollowPhase.LOADING
         elif self.phase is FollowPhase.LOADING:
             if not self.slow:
                 self.phase, self.revision = FollowPhase.FOLLOWING, 100
         elif self.phase is FollowPhase.FOLLOWING and self._promotes(body):
-            if self.fails:
-                self.refusals += 1
-            elif self.is_marked:
-                self.phase = FollowPhase.OPENED
-            else:
-                self.phase, self.is_marked = FollowPhase.LOADING, True
+            self._promote(declared_closed)
         elif self.phase is FollowPhase.FOLLOWING and cuts_over:
             self.claims += 1
             if self.fails:
@@ -97,9 +102,18 @@ class Move:
         elif self.phase is FollowPhase.TAKING_OVER and cuts_over and closed:
             self.phase = FollowPhase.OPENED
 
+    def _promote(self, declared_closed: bool) -> None:
+        if self.fails or (self.source_serves and not declared_closed and not self.is_marked):
+            self.refusals += 1
+        elif self.is_marked:
+            self.phase = FollowPhase.OPENED
+        else:
+            self.phase, self.is_marked = FollowPhase.LOADING, True
+            self.source_state = SourceState.UNWATCHED if declared_closed else SourceState.LOST
+
     def pods(self) -> list[Any]:
         """Returns the pods of the follow Deployment."""
-        ended = {"terminated": {"exitCode": 1, "message": f"a line\nraftkv follow: {self.fails}"}}
+        ended = {"terminated": {"exitCode": 1, "message": f"a line\nraftkv follow: {self.fails or SOURCE_IS_RUNNING}"}}
         container = {"restartCount": self.refusals, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
         container |= {"name": "follow", "lastState": ended if self.refusals else {}}
         sidecar = {"name": "a-proxy", "restartCount": 0, "state": {"running": {}}}

@@ -27,6 +27,8 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS
 KEYS_PER_PAGE: Final = 2000
 PAGE_BYTES: Final = 1 << 20
 """A page ends after `KEYS_PER_PAGE` keys or records, or after the item that reaches this size."""
+FORMER_SOURCE_LEVEL: Final = 5
+"""The feature level from which a cluster stores a `FormerSource` (L5)."""
 
 
 def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
@@ -34,6 +36,8 @@ def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: fl
     if isinstance(call, ClientCall):
         step.DiscardUnknownFields()
         step.confirms_ttls = True
+        if member.feature_level < FORMER_SOURCE_LEVEL:
+            step.ClearField("former_source")
         if member.writes.accept(commands.FOLLOW, [call.call_id], [step.SerializeToString()], now):
             call.error(TOO_MANY_REQUESTS)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from email.utils import formatdate
 from functools import partial
 from queue import Full
 from typing import Final
@@ -21,7 +22,8 @@ FAILED: Final = HttpReply(500, TEXT, b"cannot collect the metrics; see the membe
 
 
 def render_metrics(values: Values) -> HttpReply:
-    return HttpReply(200, CONTENT_TYPE_LATEST, render(values))
+    """Returns the response. As in etcd, it has the member's time, from which a client can derive the uptime."""
+    return HttpReply(200, CONTENT_TYPE_LATEST, render(values), (("date", formatdate(usegmt=True)),))
 
 
 class Scrapes:

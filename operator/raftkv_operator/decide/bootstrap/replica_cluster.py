@@ -3,6 +3,7 @@
 The follower runs only while it has work to do. Its progress is stored in the replica cluster's own log, so no step is
 repeated even if the status is lost. The follower may be stopped at any time, with one exception. Once the replica
 cluster accepts writes, the follower must run until it reports completion, because no lease expires before then.
+After a promotion, it stays until the user declares the source closed, so that it can fence a source that returns.
 """
 
 from __future__ import annotations
@@ -15,7 +16,14 @@ from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.remedy import Remedy
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
-from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, stage
+from raftkv_operator.observe.replication import (
+    MAX_CUTOVER_ATTEMPTS,
+    SOURCE_IS_RUNNING,
+    FollowerView,
+    Following,
+    FollowPhase,
+    stage,
+)
 
 FOLLOWING: Final = "Following"
 """The ``Wait.kind`` of a replica cluster that is following its source."""
@@ -27,11 +35,14 @@ class RunFollower(Action):
 
     plan: FollowerPlan
     present: FollowerView | None = None
+    watches_source: bool = False
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
         if self.present is not None and self.present.plan == self.plan:
             return "restarting the follower with changed settings or credentials"
+        if self.watches_source:
+            return "starting to watch for the return of the source"
         if self.plan.promote:
             return "promoting this replica cluster"
         return "starting the cutover" if self.plan.cutover else "starting to follow the source"
@@ -63,7 +74,7 @@ def follower(view: ClusterView) -> Iterator[RuleResult]:
     if desired is None and present is not None:
         yield _stop(present)
     elif desired is not None and (present is None or present.plan != desired or present.outdated):
-        yield RunFollower(desired, present)
+        yield RunFollower(desired, present, following.watches_source(view.spec.follow))
     current = stage(view.spec.follow, following)
     if current is None or current.steady:
         return
@@ -93,7 +104,7 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
     if state is None:
         return present  # the replication state is unknown, so change nothing
     if not following.in_progress:
-        return None
+        return FollowerPlan(members=_members(view, present)) if following.watches_source(follow) else None
     takes_over = state.phase is FollowPhase.TAKING_OVER
     if follow is None:
         return present if takes_over or state.is_promoting else None
@@ -103,6 +114,8 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
         # A manifest that still has promote must not copy a live source and then accept writes beside it.
         return None
     if follow.promote and not takes_over:
+        if not follow.source_is_closed and (refusal := _refusal(deployment)):
+            return FollowerPlan(members=_members(view, present), refusal=refusal)
         # Only the running pod has the rest of a snapshot that is being loaded, so it finishes that first.
         return FollowerPlan(members=_members(view, present), promote=state.phase is FollowPhase.FOLLOWING)
     failed = ""
@@ -111,6 +124,17 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
         if deployment.plan.cutover and deployment.failures >= MAX_CUTOVER_ATTEMPTS:
             failed = deployment.last_failure or "the follower reported no reason"
     return FollowerPlan(takes_over or (follow.cutover and not failed), _members(view, present), failed)
+
+
+def _refusal(deployment: FollowerView | None) -> str:
+    """Returns the message with which a promotion was refused beside a running source, or an empty string.
+
+    Such a promotion is not retried. It would succeed during the source's next outage, and then fence the source.
+    """
+    if deployment is None:
+        return ""
+    is_refused = deployment.plan.promote and SOURCE_IS_RUNNING in deployment.last_failure
+    return deployment.last_failure if is_refused else deployment.plan.refusal
 
 
 def _members(view: ClusterView, present: FollowerPlan | None) -> tuple[int, ...]:

@@ -8,15 +8,25 @@ from functools import cache
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from raftkv_node.follow import promotion
 from raftkv_node.follow.parsers import parser
 from raftkv_node.pb.admin_pb2 import FollowState as FollowStateMessage
+from raftkv_node.remote.client import RemoteError
 from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK
 from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.api.follow import Follow, FollowerPlan
 from raftkv_operator.clients.members import MemberClient
 from raftkv_operator.decide.bootstrap import replica_cluster
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
-from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, FollowState
+from raftkv_operator.observe.replication import (
+    MAX_CUTOVER_ATTEMPTS,
+    SOURCE_IS_RUNNING,
+    FollowerView,
+    Following,
+    FollowPhase,
+    FollowState,
+    SourceState,
+)
 
 from tests.support.operator.replica_cluster import SOURCE
 from tests.support.operator.states import cases, view_of
@@ -58,11 +68,58 @@ def template(world):
 
 
 @pytest.mark.parametrize("cutover", [False, True])
-def test_the_status_suggests_promotion_when_the_source_is_unreachable(world, cutover):
+@pytest.mark.parametrize(("error", "is_unreachable"), [("timeout", True), ("lists 1", False), ("", False)])
+def test_the_status_suggests_promotion_only_if_the_source_is_unreachable(world, cutover, error, is_unreachable):
     world.move.silent_seconds = 60
+    world.move.reports = {"source_error": error, "is_source_unreachable": is_unreachable}
     world.apply(replica(cutover=cutover))
     run(world, passes=1)
-    assert "spec.bootstrap.follow.promote" in world.status["follow"]["message"]
+    message = world.status["follow"]["message"]
+    assert ("spec.bootstrap.follow.promote" in message) == is_unreachable and error in message
+
+
+def arguments(world):
+    return template(world)["spec"]["containers"][0]["args"]
+
+
+@pytest.mark.parametrize(
+    ("advice", "phase", "source"),
+    [
+        ([{"cutover": True}], "TakingOver", None),
+        ([{"promote": True, "sourceIsClosed": True}], "Done", None),
+        ([{}, {"promote": True}], "Done", "Lost"),
+    ],
+)
+def test_a_refused_promotion_is_not_retried_during_a_later_outage_of_the_source(world, advice, phase, source):
+    world.move.source_serves = True
+    world.apply(replica(promote=True))
+    run(world, passes=4)
+    world.move.source_serves = False
+    assert run(world, passes=6) == "PromotionFailed" and not world.move.is_marked
+    assert "--promote" not in arguments(world) and "still running" in world.condition("Stalled")["message"]
+    for follow in advice:
+        world.apply(replica(**follow))
+        run(world, passes=3)
+    assert (run(world, passes=27), world.status["follow"].get("source")) == (phase, source)
+
+
+@pytest.mark.parametrize("ending", [replica(promote=True, sourceIsClosed=True), sample(1)])
+def test_the_follower_stays_after_a_promotion_and_reports_the_source_until_it_is_closed(world, ending):
+    world.apply(replica(promote=True))
+    world.settle()
+    assert (world.status["follow"]["phase"], world.status["follow"]["source"]) == ("Done", "Lost")
+    assert "--promote" not in arguments(world) and world.condition("Ready")["status"] == "True"
+    world.move.source_state, world.move.reports = SourceState.RUNNING, {"has_two_writers": True}
+    run(world, passes=2)
+    assert f"--stop-writes --endpoints={SOURCE}" in world.status["message"]
+    world.move.reports, world.move.missed = {}, range(101, 104)
+    run(world, passes=2)
+    assert "before it was fenced: its revisions 101 to 103" in world.status["message"]
+    reasons = [event["reason"] for event in world.events]
+    assert (reasons.count("TwoWriters"), reasons.count("CutoverMissedWrites")) == (1, 1)
+    world.apply(ending)
+    world.settle()
+    assert world.get(DEPLOYMENTS, "demo-follow") is None and "source" not in (world.status.get("follow") or {})
 
 
 def test_promoting_a_replica_cluster_stops_replication_without_a_cutover(world):
@@ -74,7 +131,6 @@ def test_promoting_a_replica_cluster_stops_replication_without_a_cutover(world):
     assert options.promote and not options.cutover
     world.settle()
     assert (world.status["follow"]["phase"], world.move.cutovers) == ("Done", 0)
-    assert world.get(DEPLOYMENTS, "demo-follow") is None
     assert [event["reason"] for event in world.events].count("PromotionBegun") == 1
 
 
@@ -84,7 +140,20 @@ def test_an_interrupted_promotion_is_finished_whatever_the_spec_requests(world, 
     world.move.phase, world.move.is_marked = phase, True
     world.apply(replica(**follow))
     assert run(world, passes=1) == "Promoting"
-    assert (run(world), world.move.cutovers) == ("Done", 0)
+    assert (run(world, passes=30), world.move.cutovers) == ("Done", 0)
+
+
+def test_a_user_who_was_deleted_in_the_source_after_the_takeover_is_named_in_the_status(world):
+    world.apply(replica(cutover=True))
+    world.move.reports = {"missed_users": "user 'leaver' (deleted)"}
+    run(world, passes=30)
+    assert any(one["reason"] == "CutoverMissedWrites" and "'leaver'" in one["message"] for one in world.events)
+
+
+def test_the_operator_recognizes_the_refusal_that_the_command_prints(monkeypatch):
+    monkeypatch.setattr(promotion, "Remote", lambda _: Mock(read_header=lambda: Mock(cluster_id=7)))
+    with pytest.raises(RemoteError, match=f"^{SOURCE_IS_RUNNING}"):
+        promotion._refuse_live_source(Mock(), Mock(source=7), Mock())
 
 
 def test_the_operator_reads_the_mark_that_the_command_writes():
@@ -115,7 +184,7 @@ def test_a_promotion_does_not_restart_the_replication_pod_during_the_snapshot_lo
     assert run(world) == "Loading"
     assert template(world) == before
     world.move.slow = False
-    assert run(world) == "Done"
+    assert run(world, passes=30) == "Done"
 
 
 @pytest.mark.slow
@@ -185,21 +254,6 @@ def test_the_replication_pod_is_upgraded_with_the_members_and_not_with_the_opera
     world.apply({**replica(), "version": "0.9.1"})
     world.settle()
     assert _version(world) == "0.9.1"
-
-
-@pytest.mark.parametrize("requested", ["0.9.0", "0.10.0"])
-def test_members_of_an_earlier_release_are_promoted_by_a_release_that_raises_the_revision(requested):
-    access = {"auth": {"enabled": False}, "tls": {"clients": "Both"}}
-    world = World({**replica(), **access, "version": "0.9.0"})
-    set_password(world, b"first")
-    world.settle()
-    assert _version(world) == "0.9.0"
-    world.move.fails = "keeps the pod"
-    world.bad_versions.add("0.10.0")  # The upgrade never completes.
-    world.apply({**replica(promote=True), **access, "version": requested})
-    run(world)
-    assert "--promote" in template(world)["spec"]["containers"][0]["args"]
-    assert _version(world) == "0.10.0"
 
 
 @pytest.mark.slow

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import SECRETS
+from raftkv_operator.resources.connection_secret import password_in
 
 from tests.support.operator.log_buffers import edit
 from tests.support.operator.replica_cluster import SOURCE
@@ -62,12 +65,37 @@ def test_a_promoted_cluster_with_a_missing_root_password_secret_still_rejects_cl
     assert _awaits_auth(world) and not world.accounts.enabled
 
 
-def test_a_replica_cluster_permanently_stops_rejecting_clients_once_auth_is_replicated() -> None:
+@pytest.mark.parametrize("cleared_by_0_9_0", [False, True])
+def test_a_replica_cluster_stays_closed_if_its_source_disables_authentication(cleared_by_0_9_0: bool) -> None:
     world = _following(AUTH)
+    for raft in world.clusters.values():
+        raft.settings = replace(raft.settings, awaits_auth=not cleared_by_0_9_0)
     for enabled in (True, False):
         world.accounts.enabled = enabled
         world.settle()
-        assert not _awaits_auth(world) and not world.accounts.users
+        assert _awaits_auth(world) and not world.accounts.users
+
+
+@pytest.mark.parametrize("spec", [{}, {"auth": {"users": [{"name": "app"}]}}])
+@pytest.mark.parametrize(("field", "phase"), [("cutover", "TakingOver"), ("promote", "Done")])
+def test_the_new_secrets_work_when_the_status_says_to_switch(spec: Object, field: str, phase: str) -> None:
+    source = World({**sample(1), **spec})
+    source.settle()
+    world = World({**sample(1), **spec, "bootstrap": _follow()})
+    _run(world)
+    world.accounts = source.accounts
+    for name in ("root", "app"):
+        world.objects.pop((SECRETS.plural, f"demo-user-{name}"))
+    world.settle()
+    passwords = {name: password_in(world.get(SECRETS, f"demo-user-{name}")) for name in ("root", "app")}
+    assert all(passwords.values()) and passwords != world.accounts.passwords
+    assert ("spec.auth is ignored" in str(world.status)) == bool(spec)
+    edit(world, bootstrap=_follow(**{field: True}))
+    loop = world.operator()
+    for _ in range(20):
+        world.step(loop)
+        assert world.status["follow"]["phase"] != phase or world.accounts.passwords == passwords
+    assert world.status["follow"]["phase"] == phase
 
 
 def test_a_replica_cluster_permanently_stops_rejecting_clients_once_the_spec_disables_auth() -> None:

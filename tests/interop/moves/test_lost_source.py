@@ -1,0 +1,202 @@
+"""A promotion fences a source that was down, and never one that kept running. The sources are real processes."""
+
+import shutil
+import socket
+import subprocess
+import threading
+import urllib.request
+from contextlib import ExitStack, closing, contextmanager, suppress
+
+import grpc
+import pytest
+from raftkv_node.remote.client import Access, Remote
+from raftkv_node.remote.fence import fences, lift_fence
+
+from tests.interop.moves.harness import Client, Follow, urls, wait_until_caught_up
+from tests.support.machine import free_ports
+from tests.support.polling import wait_until
+from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster
+
+pytestmark = pytest.mark.slow
+TWO_WRITERS = "both this cluster and its source accept writes"
+
+
+class Link:
+    """Forwards connections to one member, unless it is cut."""
+
+    def __init__(self, endpoint):
+        host, _, port = endpoint.partition(":")
+        self._member, self._sockets, self.is_cut = (host, int(port)), [], False
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"http://127.0.0.1:{self._listener.getsockname()[1]}"
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def _accept(self):
+        with suppress(OSError):
+            while True:
+                near, _ = self._listener.accept()
+                far = socket.socket()
+                self._sockets += [near, far]
+                if self.is_cut or far.connect_ex(self._member):
+                    near.shutdown(socket.SHUT_RDWR)
+                    continue
+                for pair in ((near, far), (far, near)):
+                    threading.Thread(target=self._pump, args=pair, daemon=True).start()
+
+    def _pump(self, reader, writer):
+        with suppress(OSError):
+            while data := reader.recv(1 << 16):
+                writer.sendall(data)
+        with suppress(OSError):
+            writer.shutdown(socket.SHUT_RDWR)
+
+    def cut(self):
+        self.is_cut = True
+        for one in self._sockets:
+            with suppress(OSError):
+                one.shutdown(socket.SHUT_RDWR)
+
+    def close(self):
+        self.cut()
+        self._listener.shutdown(socket.SHUT_RDWR)
+        for one in (self._listener, *self._sockets):
+            one.close()
+
+
+class Sites:
+    """A source, and a replica cluster that follows it over links that can be cut."""
+
+    def __init__(self, first, second, directory, stack):
+        self.first, self.second, self._directory, self._stack = first, second, directory, stack
+        self.source, self.replica = Client(first.members[0].endpoint), Client(second.members[0].endpoint)
+        self.links = [stack.enter_context(closing(Link(member.endpoint))) for member in first.members]
+        self.source_flag = f"--source={','.join(link.url for link in self.links)}"
+        self.alarms = stack.enter_context(closing(Remote(Access("source", Access.urls(urls(first))))))
+        self._runs = 0
+        self.source.put(b"lock")
+        self.follower = self.follow()
+        self.replicated = wait_until_caught_up(self.source, self.replica)
+
+    def run(self, *flags):
+        self._runs += 1
+        command = Follow(None, self.second, self._directory / f"follow-{self._runs}", *flags)
+        self._stack.callback(command.kill)
+        return command
+
+    def follow(self):
+        (self._port,) = free_ports(1)
+        return self.run(self.source_flag, f"--listen=127.0.0.1:{self._port}")
+
+    def promote(self, *flags, code=0):
+        command = self.run("--promote", *flags)
+        assert command.process.wait(60) == code, command.log_text()
+        return command.log_text()
+
+    def alerts(self):
+        with urllib.request.urlopen(f"http://127.0.0.1:{self._port}/metrics", timeout=10) as response:
+            page = response.read().decode()
+        assert "raftkv_follow_lag_seconds 0.0" in page
+        return "raftkv_follow_source_accepts_writes 1.0" in page
+
+    def cut(self):
+        self.follower.kill()  # It would retry the source for ten seconds before it notices the promotion.
+        for link in self.links:
+            link.cut()
+
+    def reconnect(self):
+        for link in self.links:
+            link.is_cut = False
+        self.follower = self.follow()
+
+
+@contextmanager
+def sites(directory, size=1, make=NodeProcess):
+    with (
+        cluster(directory / "first", size, "disk", (), make) as first,
+        cluster(directory / "second", 1, "disk") as second,
+        ExitStack() as stack,
+    ):
+        yield Sites(first, second, directory, stack)
+
+
+@pytest.mark.parametrize(("size", "make"), [(1, EtcdProcess), pytest.param(3, NodeProcess, marks=pytest.mark.long)])
+def test_a_source_that_returns_after_a_power_failure_is_fenced_and_its_writes_are_reported(tmp_path, size, make):
+    with sites(tmp_path, size, make) as both:
+        both.cut()
+        both.first.kill_all()
+        assert "nothing has checked that the source is down" in both.promote()
+        both.second.members[0].kill()
+        both.second.start()
+        both.first.start()
+        early = both.source.put(b"lock", b"granted twice")
+        both.reconnect()
+        both.follower.wait_for(f"its revisions {both.replicated + 1} to {early} are missing")
+        with pytest.raises(grpc.RpcError, match="corrupt cluster"):
+            both.source.put(b"lock")
+        assert not both.alerts()
+
+        lift_fence(both.alarms, *fences(both.alarms))
+        wait_until("the fence to be raised again", lambda: fences(both.alarms))
+        both.promote("--source-is-closed")
+        lift_fence(both.alarms, *fences(both.alarms))
+        assert both.follower.process.wait(60) == 0
+        assert both.follow().process.wait(60) == 0
+        assert both.source.put(b"k")
+
+
+def test_a_promotion_beside_a_live_source_is_refused_unless_the_source_is_to_be_left_alone(tmp_path):
+    with sites(tmp_path) as both:
+        assert "Use --cutover" in both.promote(both.source_flag, code=1)
+        both.source.put(b"still replicated")
+        wait_until_caught_up(both.source, both.replica)
+        assert "will not be fenced" in both.promote(both.source_flag, "--source-is-closed")
+        assert both.follower.process.wait(60) == 0
+        assert both.replica.put(b"drill") and both.source.put(b"production")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("make", [NodeProcess, EtcdProcess])
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_drill_behind_a_cut_link_never_fences_production(tmp_path, make, restarts):
+    with sites(tmp_path, 3, make) as both:
+        both.cut()
+        assert "the source serves no read" in both.promote(both.source_flag)
+        for member in both.first.members if restarts else ():
+            member.stop()
+            member.start()
+            both.first.wait_healthy()
+        both.reconnect()
+        both.follower.wait_for(TWO_WRITERS)
+        assert ("one at a time" if restarts else "since before the promotion") in both.follower.log_text()
+        wait_until("the alert", both.alerts)
+
+        both.follower.kill()
+        both.first.kill_all()
+        both.first.start()
+        log, both.follower = both.follower.log_text(), both.follow()
+        both.follower.wait_for("watching for the source")
+        wait_until("the alert after a restart of everything", both.alerts)
+        last = both.source.put(b"production")
+
+        command = log.partition("credentials: raftkv ")[2].splitlines()[0]
+        subprocess.run([RAFTKV, *command.split()], cwd=tmp_path, check=True, timeout=60)
+        both.follower.wait_for(f"to {last} are missing")
+        wait_until("the end of the alert", lambda: not both.alerts())
+
+
+@pytest.mark.long
+def test_a_new_cluster_with_the_id_of_the_lost_source_takes_over_again(tmp_path):
+    with sites(tmp_path) as both:
+        old_id = both.source.range().header.cluster_id
+        both.first.kill_all()
+        both.promote()
+        both.follower.wait_for("watching for the source")
+        shutil.rmtree(both.first.members[0].data_dir)
+        both.first.start()
+        assert both.source.range().header.cluster_id == old_id
+        last = both.replica.put(b"second site")
+        back = Follow(both.second, both.first, tmp_path / "back", "--cutover", "--source-is-closed")
+        assert back.process.wait(60) == 0, back.log_text()
+        assert both.source.put(b"first site") == last + 1
+        assert both.follower.process.poll() is None and "WARNING" not in both.follower.log_text()
