@@ -213,8 +213,8 @@ groups:
           runbook: docs/alerts.md#raftkvlogbuffernearlyfull
 
       - alert: RaftKVCorruptAlarm
-        # The two excluded IDs are not members. A final backup, a restore or a cutover uses them to stop writes.
-        expr: max by (job, namespace, cluster) (raftkv_alarm{Alarm="CORRUPT", Member!~"524146544b5[67]"}) == 1
+        # The excluded IDs are not members. A final backup, a restore or a move uses them to stop writes.
+        expr: max by (job, namespace, cluster) (raftkv_alarm{Alarm="CORRUPT", Member!~"524146544b5[67]|4d4f56.{10}"}) == 1
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -492,6 +492,24 @@ groups:
             {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
             is a replica cluster and has received no update from its source for {{ $value | humanizeDuration }}.
           runbook: docs/alerts.md#raftkvfollowersilent
+
+      - alert: RaftKVMoved
+        expr: max by (job, namespace, cluster) (raftkv_alarm{Alarm="CORRUPT", Member=~"4d4f56.{10}"}) == 1
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            has moved to another cluster and rejects writes. Point its clients to the new cluster, and then stop it.
+          runbook: docs/alerts.md#raftkvmoved
+
+      - alert: RaftKVTwoWriters
+        expr: raftkv_follow_source_accepts_writes == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            was promoted, but its source still accepts writes. Both clusters can grant the same lock.
+          runbook: docs/alerts.md#raftkvtwowriters
 
       - alert: RaftKVFollowerBehind
         expr: raftkv_follow_lag_seconds > 60

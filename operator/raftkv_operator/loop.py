@@ -187,8 +187,8 @@ class ClusterLoop:
         self._log_decision(decision)
         self._settled = decision
         keep = WAITING_REFRESH_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
-        if observed.following is not None and observed.following.in_progress:
-            keep = min(keep, REPLICA_REFRESH_SECONDS)
+        if observed.following is not None and observed.following.needs_follower(spec.follow):
+            keep = min(keep, PROGRESS_SECONDS if observed.following.is_switching else REPLICA_REFRESH_SECONDS)
         if self.observer.disks.active:
             keep = min(keep, WAITING_REFRESH_SECONDS)
         if spec.deletion_protection:

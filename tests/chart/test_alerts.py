@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 import yaml
+from raftkv_node.remote.fence import moved_fence
 from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator import metrics
 
@@ -27,6 +28,7 @@ _WEAK = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="LogBufferReady", 
 _STALLED = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="Stalled", status="True"}}'
 _UNKNOWN = f'raftkv_operator_cluster_condition{{{_CLUSTER}, type="Available", status="Unknown"}}'
 _CORRUPT = f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="a1"}}'
+_MOVED = f'raftkv_alarm{{{_MEMBER}, Alarm="CORRUPT", Member="{moved_fence(1 << 63, 1):x}"}}'
 _WELL = {
     'raftkv_build_info{job="mine", instance="10.0.0.4:2379"}': "1+0x60",
     'etcd_server_has_leader{job="mine", instance="10.0.0.4:2379"}': "1+0x60",
@@ -89,6 +91,8 @@ _WELL = {
     f"raftkv_follows{{{_MEMBER}}}": "1+0x60",
     f"raftkv_follows_silent_seconds{{{_MEMBER}}}": "4+0x60",
     f"raftkv_follow_lag_seconds{{{_FOLLOW}}}": "0+0x60",
+    f"raftkv_follow_source_accepts_writes{{{_FOLLOW}}}": "0+0x60",
+    _MOVED: "_x60",
 }
 # The changes that trigger each alert and no other, keyed by the prefix of the series name.
 _TRIGGERS = {
@@ -132,6 +136,8 @@ _TRIGGERS = {
     "RaftKVRestoreDrillFailing": {"raftkv_archive_drill_failing": "1+0x60"},
     "RaftKVRestoreDrillOverdue": {"raftkv_archive_drill_last_success": "-200000+0x60"},
     "RaftKVFollowerSilent": {"raftkv_follows_silent_seconds": "0+60x60"},
+    "RaftKVMoved": {_MOVED: "1+0x60"},
+    "RaftKVTwoWriters": {"raftkv_follow_source_accepts_writes": "1+0x60"},
     "RaftKVFollowerBehind": {"raftkv_follow_lag_seconds": "0+60x60"},
 }
 

@@ -457,7 +457,7 @@ class RetireResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class FollowStep(_message.Message):
-    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls", "first_missed_revision", "last_missed_revision")
+    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls", "first_missed_revision", "last_missed_revision", "former_source", "source_problem")
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -475,6 +475,8 @@ class FollowStep(_message.Message):
     CONFIRMS_TTLS_FIELD_NUMBER: _ClassVar[int]
     FIRST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     LAST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    FORMER_SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     source_cluster_id: int
     phase: FollowPhase
     after: bytes
@@ -492,7 +494,47 @@ class FollowStep(_message.Message):
     confirms_ttls: bool
     first_missed_revision: int
     last_missed_revision: int
-    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ...) -> None: ...
+    former_source: FormerSource
+    source_problem: SourceProblem
+    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ..., former_source: _Optional[_Union[FormerSource, _Mapping]] = ..., source_problem: _Optional[_Union[SourceProblem, _Mapping]] = ...) -> None: ...
+
+class FormerSource(_message.Message):
+    __slots__ = ("state", "promoted_unix_milliseconds", "revision", "accepts_writes", "auth_revision", "auth_enabled", "missed_users")
+    class State(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        UNWATCHED: _ClassVar[FormerSource.State]
+        LOST: _ClassVar[FormerSource.State]
+        FENCED: _ClassVar[FormerSource.State]
+        RUNNING: _ClassVar[FormerSource.State]
+        CLOSED: _ClassVar[FormerSource.State]
+    UNWATCHED: FormerSource.State
+    LOST: FormerSource.State
+    FENCED: FormerSource.State
+    RUNNING: FormerSource.State
+    CLOSED: FormerSource.State
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    PROMOTED_UNIX_MILLISECONDS_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ACCEPTS_WRITES_FIELD_NUMBER: _ClassVar[int]
+    AUTH_REVISION_FIELD_NUMBER: _ClassVar[int]
+    AUTH_ENABLED_FIELD_NUMBER: _ClassVar[int]
+    MISSED_USERS_FIELD_NUMBER: _ClassVar[int]
+    state: FormerSource.State
+    promoted_unix_milliseconds: int
+    revision: int
+    accepts_writes: bool
+    auth_revision: int
+    auth_enabled: bool
+    missed_users: str
+    def __init__(self, state: _Optional[_Union[FormerSource.State, str]] = ..., promoted_unix_milliseconds: _Optional[int] = ..., revision: _Optional[int] = ..., accepts_writes: _Optional[bool] = ..., auth_revision: _Optional[int] = ..., auth_enabled: _Optional[bool] = ..., missed_users: _Optional[str] = ...) -> None: ...
+
+class SourceProblem(_message.Message):
+    __slots__ = ("error", "is_unreachable")
+    ERROR_FIELD_NUMBER: _ClassVar[int]
+    IS_UNREACHABLE_FIELD_NUMBER: _ClassVar[int]
+    error: str
+    is_unreachable: bool
+    def __init__(self, error: _Optional[str] = ..., is_unreachable: _Optional[bool] = ...) -> None: ...
 
 class FollowedLease(_message.Message):
     __slots__ = ("id", "granted_seconds")
@@ -517,7 +559,7 @@ class FollowedAccount(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., value: _Optional[bytes] = ...) -> None: ...
 
 class FollowState(_message.Message):
-    __slots__ = ("phase", "source_cluster_id", "position", "revision", "compact_revision", "source_revision", "taken", "claim", "silent_seconds", "first_missed_revision", "last_missed_revision")
+    __slots__ = ("phase", "source_cluster_id", "position", "revision", "compact_revision", "source_revision", "taken", "claim", "silent_seconds", "first_missed_revision", "last_missed_revision", "former_source", "source_problem")
     PHASE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     POSITION_FIELD_NUMBER: _ClassVar[int]
@@ -529,6 +571,8 @@ class FollowState(_message.Message):
     SILENT_SECONDS_FIELD_NUMBER: _ClassVar[int]
     FIRST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     LAST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
+    FORMER_SOURCE_FIELD_NUMBER: _ClassVar[int]
+    SOURCE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
     phase: FollowPhase
     source_cluster_id: int
     position: bytes
@@ -540,7 +584,9 @@ class FollowState(_message.Message):
     silent_seconds: int
     first_missed_revision: int
     last_missed_revision: int
-    def __init__(self, phase: _Optional[_Union[FollowPhase, str]] = ..., source_cluster_id: _Optional[int] = ..., position: _Optional[bytes] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., source_revision: _Optional[int] = ..., taken: _Optional[bool] = ..., claim: _Optional[int] = ..., silent_seconds: _Optional[int] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ...) -> None: ...
+    former_source: FormerSource
+    source_problem: SourceProblem
+    def __init__(self, phase: _Optional[_Union[FollowPhase, str]] = ..., source_cluster_id: _Optional[int] = ..., position: _Optional[bytes] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., source_revision: _Optional[int] = ..., taken: _Optional[bool] = ..., claim: _Optional[int] = ..., silent_seconds: _Optional[int] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ..., former_source: _Optional[_Union[FormerSource, _Mapping]] = ..., source_problem: _Optional[_Union[SourceProblem, _Mapping]] = ...) -> None: ...
 
 class FollowedKeysRequest(_message.Message):
     __slots__ = ("after",)

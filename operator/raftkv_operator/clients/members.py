@@ -38,7 +38,7 @@ from raftkv_operator.observe.admin_types import (
     Settings,
 )
 from raftkv_operator.observe.interfaces import Credentials, MemberError
-from raftkv_operator.observe.replication import PROMOTION_MARK, FollowPhase, FollowState
+from raftkv_operator.observe.replication import PROMOTION_MARK, FollowPhase, FollowState, SourceState
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
@@ -314,6 +314,11 @@ class MemberClient:
             silent_seconds=answer.silent_seconds,
             claims=answer.claim,
             missed=range(max(1, answer.first_missed_revision), answer.last_missed_revision + 1),
+            missed_users=answer.former_source.missed_users,
+            source_state=SourceState(answer.former_source.state),
+            has_two_writers=answer.former_source.accepts_writes,
+            source_error=answer.source_problem.error,
+            is_source_unreachable=answer.source_problem.is_unreachable,
         )
 
     async def move_leader(self, address: str, target: int) -> None:

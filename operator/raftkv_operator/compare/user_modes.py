@@ -31,13 +31,9 @@ def user_mode(view: ClusterView, following: Following | None) -> UserMode:
     unmanaged = UserMode.PROBE if conf.settings.opened else UserMode.NOTHING
     if auth is None:
         return unmanaged
-    if following is not None and following.in_progress:
-        if following.is_in(FollowPhase.FOLLOWING) and (conf.settings.awaits_auth or auth.is_default):
-            return UserMode.BEFORE_CUTOVER
-        # A replica cluster that awaits authentication needs its users as soon as the source is fenced.
-        needs_users = conf.settings.awaits_auth and following.is_in(FollowPhase.TAKING_OVER)
-        if not needs_users:
-            return unmanaged
+    # A replica cluster needs its users as soon as the source is fenced, because the clients switch then.
+    if following is not None and following.in_progress and not following.is_in(FollowPhase.TAKING_OVER):
+        return UserMode.BEFORE_CUTOVER if auth.enabled and following.is_in(FollowPhase.FOLLOWING) else unmanaged
     if conf.settings.opened:
         return UserMode.SERVING
     return UserMode.BEFORE_OPENING if view.sets_up_auth_while_closed else UserMode.NOTHING

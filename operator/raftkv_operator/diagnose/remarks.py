@@ -42,7 +42,7 @@ def _settings(spec: ClusterSpec, observed: Observed) -> Iterable[str]:
         )
     yield from _assumed_settings(spec, observed)
     current = stage(spec.follow, observed.following)
-    if current is not None and current.steady and current.phase != "Done":
+    if current is not None and current.steady and (current.phase != "Done" or current.warns):
         yield current.text
 
 

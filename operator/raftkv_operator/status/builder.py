@@ -25,7 +25,7 @@ from raftkv_operator.api.log_buffer import DURABILITY_LEVELS
 from raftkv_operator.api.remedy import with_remedy
 from raftkv_operator.api.types import ClusterSpec, Object, hex_id
 from raftkv_operator.api.wording import sentence
-from raftkv_operator.diagnose.alarms import REASON_CORRUPT
+from raftkv_operator.diagnose.alarms import UNREADY_REASONS
 from raftkv_operator.diagnose.diagnosis import Diagnosis
 from raftkv_operator.diagnose.finding import DEGRADED, UNOBSERVED, Finding
 from raftkv_operator.diagnose.members import STARTUP_FAILURES
@@ -47,7 +47,7 @@ from raftkv_operator.status.report import Report
 from raftkv_operator.status.spread import voters_spread
 
 _NO_READY_MEMBERS: Final = "NoReadyMembers"
-_UNAVAILABLE_WITH_LEADER: Final = (REASON_CORRUPT, REASON_DISK_STALLED, _NO_READY_MEMBERS)
+_UNAVAILABLE_WITH_LEADER: Final = (*UNREADY_REASONS, REASON_DISK_STALLED, _NO_READY_MEMBERS)
 
 
 def build_report(spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, old: ClusterStatus) -> Report:
@@ -217,7 +217,7 @@ def _available(observed: Observed, diagnosis: Diagnosis) -> Condition:
         return Condition(
             "Available", "False", "Loading", "Members do not serve clients until the source's snapshot is loaded"
         )
-    if conf is not None and alarm is not None and alarm.reason == REASON_CORRUPT:
+    if conf is not None and alarm is not None and alarm.reason in UNREADY_REASONS:
         return Condition("Available", "False", alarm.reason, alarm.text)
     if conf is not None and conf.settings.opened:
         return _available_with_leader(observed, diagnosis.members)

@@ -23,7 +23,7 @@ from raftkv_operator.diagnose import integrity
 from raftkv_operator.diagnose.blockers import REASON_BLOCKED
 from raftkv_operator.diagnose.ignored import NOT_APPLICABLE
 from raftkv_operator.diagnose.remarks import BOOTSTRAP_IGNORED
-from raftkv_operator.observe.replication import MISSED_WRITES
+from raftkv_operator.observe.replication import MISSED_WRITES, TWO_WRITERS
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import defragmentation
@@ -114,8 +114,9 @@ def _follow(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:
     phase = follow.get("phase", "")
     if phase in _FOLLOW_EVENTS and phase != (old.get("follow") or {}).get("phase"):
         yield Event(_FOLLOW_EVENTS[phase], follow["message"])
-    if MISSED_WRITES in follow.get("message", "") and MISSED_WRITES not in (old.get("follow") or {}).get("message", ""):
-        yield Event("CutoverMissedWrites", follow["message"])
+    for text, reason in ((MISSED_WRITES, "CutoverMissedWrites"), (TWO_WRITERS, "TwoWriters")):
+        if text in follow.get("message", "") and text not in (old.get("follow") or {}).get("message", ""):
+            yield Event(reason, follow["message"])
 
 
 def _quorum(status: ClusterStatus, old: ClusterStatus) -> Iterator[Event]:

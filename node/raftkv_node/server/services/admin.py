@@ -328,7 +328,9 @@ class AdminService(UnaryService):
             call.error(EtcdError(INVALID_ARGUMENT, text))
             return
         current = settings(member.configuration.settings)
-        if current.opened and (not desired.opened or (desired.awaits_auth and not current.awaits_auth)):
+        # While authentication is enabled, the setting cuts off no client of a replica cluster.
+        may_await_auth = current.awaits_auth or (member.store.follows and member.store.accounts.enabled)
+        if current.opened and (not desired.opened or (desired.awaits_auth and not may_await_auth)):
             call.error(_failed_precondition("a cluster that is open to clients cannot be closed again"))
             return
         encoded = encode_settings(desired)
