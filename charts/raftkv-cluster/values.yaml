@@ -1,5 +1,5 @@
 # Name of the cluster and of its Service. If empty, the release name is used, or RELEASE-ALIAS if this chart is a
-# dependency. Changing the name deletes the cluster and creates an empty one.
+# dependency. An upgrade that changes the name fails while the cluster exists.
 fullnameOverride: ""
 # Labels added to the RaftKVCluster and the RaftKVBackupSchedule.
 commonLabels: {}

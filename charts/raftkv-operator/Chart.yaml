@@ -4,7 +4,7 @@ description: The RaftKV operator - strongly consistent key-value clusters with a
 type: application
 version: 0.10.0
 appVersion: 0.10.0
-kubeVersion: ">=1.29.0-0"
+kubeVersion: ">=1.30.0-0"
 keywords: [etcd, raft, key-value, persistent-memory, operator]
 annotations:
   artifacthub.io/operator: "true"

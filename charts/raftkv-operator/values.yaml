@@ -41,12 +41,13 @@ crds:
 
 deletionProtection:
   # Install the admission policy that protects the CRDs and namespaces with retained claims, and that enforces
-  # `spec.deletionProtection`. If null, it is installed on Kubernetes 1.30 or later, unless `namespaces` is set.
+  # `spec.deletionProtection`. If null, it is installed unless `namespaces` is set. Without `namespaces`, the operator
+  # may then patch namespaces, to label those that hold retained claims.
   # Uninstalling the chart keeps the policy. Changing this value to false removes it.
   enabled: null
 
 # Host directories that `spec.logBuffer.source.hostPath.path` may name, without their subdirectories. If empty, every
-# directory is allowed. Existing clusters keep their paths. Requires Kubernetes 1.30 or later.
+# directory is allowed. Existing clusters keep their paths.
 allowedHostPaths: []
 
 rbac:

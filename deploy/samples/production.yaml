@@ -1,8 +1,9 @@
 # Five voters on hosts with persistent memory mounted (ext4 or xfs, dax=always) at /mnt/pmem0, one member per host.
 # The directory must exist on each host and belong to user 65532.
 # The cluster requires TLS and passwords, admits only the pods labelled app=shop, and stores encrypted backups in S3.
-# Before you apply this file, set the storage class and the bucket (twice), and create the Secrets orders-backup and
-# orders-backup-keys (docs/encrypt-backups.md). docs/production.md lists the decisions that this file makes.
+# Before you apply this file, apply deploy/priority-class.yaml, set the storage class and the bucket (twice), and create
+# the Secrets orders-backup and orders-backup-keys (docs/encrypt-backups.md). docs/production.md lists the decisions that
+# this file makes.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:
@@ -51,7 +52,7 @@ spec:
     requests: {cpu: "1", memory: 2Gi}
     limits: {memory: 2Gi}
   scheduling:
-    priorityClassName: raftkv-members
+    priorityClassName: raftkv-members  # from deploy/priority-class.yaml
     nodeSelector:
       raftkv.dev/pmem: "true"
 ---
@@ -71,12 +72,3 @@ spec:
     encryption: {secretName: orders-backup-keys}
   archive:                          # also store the log, for point-in-time recovery
     drillEvery: 1d                  # restore the archive daily, and compare it with the cluster
----
-# Preemption can ignore the disruption budget, so a workload with a higher priority could stop all members at once.
-# This object is cluster-scoped. Several RaftKV clusters can share it.
-apiVersion: scheduling.k8s.io/v1
-kind: PriorityClass
-metadata:
-  name: raftkv-members
-value: 1000000000                   # the maximum outside Kubernetes' own classes
-description: Members of RaftKV clusters

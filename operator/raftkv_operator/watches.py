@@ -25,12 +25,13 @@ from typing import Any, Final, cast
 import kopf
 
 from raftkv_operator import handlers, metrics
+from raftkv_operator.act.namespace_labels import NamespaceLabels
 from raftkv_operator.api import constants
 from raftkv_operator.backups.watches import Backups
 from raftkv_operator.clients.kube import KubeClient
-from raftkv_operator.internal_errors import keep_running
+from raftkv_operator.internal_errors import contained, keep_running
 from raftkv_operator.observe.cache import CHILDREN, Key
-from raftkv_operator.observe.interfaces import CLUSTERS, KubeError
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, KubeError
 from raftkv_operator.observer import MembersFactory
 
 log = logging.getLogger(__name__)
@@ -78,15 +79,17 @@ class WatchSupervisor:
                 return
             started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._watched)
             await backups.look()
+            labels = NamespaceLabels(self._kube) if ALL_NAMESPACES in self._watched else None
             work = (
                 keep_running("watch-check", self._compare, clusters, ended),
                 keep_running("namespace-check", self._retry_namespaces, ended),
                 forward_stop(stop, ended),
                 keep_running("backups", backups.run, ended),
+                *([keep_running("namespace-labels", labels.run)] if labels else []),
             )
             helpers = [asyncio.create_task(coroutine) for coroutine in work]
             try:
-                await self._watch(clusters, backups, ended)
+                await self._watch(clusters, backups, labels, ended)
             except Exception as error:
                 if not handlers.is_api_error(error):
                     raise
@@ -103,10 +106,14 @@ class WatchSupervisor:
             if stop.is_set() or not ended.is_set():
                 return  # if `ended` is not set, kopf has exited because of a signal
 
-    async def _watch(self, clusters: handlers.Clusters, backups: Backups, ended: asyncio.Event) -> None:
+    async def _watch(
+        self, clusters: handlers.Clusters, backups: Backups, labels: NamespaceLabels | None, ended: asyncio.Event
+    ) -> None:
         registry = kopf.OperatorRegistry()
         handlers.register(registry, clusters, handlers.configure)
         backups.register(registry)
+        if labels is not None:
+            _watch_claims(registry, labels)
         clusterwide = ALL_NAMESPACES in self._watched
         log.info("watching %s", "all namespaces" if clusterwide else ", ".join(self._watched))
         async with handlers.logged_in(registry, self._kube.connection):
@@ -235,6 +242,13 @@ class WatchSupervisor:
         """Returns True if a cluster is being deleted and still has the operator's finalizer."""
         meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
         return "deletionTimestamp" in meta and constants.FINALIZER in (meta.get("finalizers") or [])
+
+
+def _watch_claims(registry: kopf.OperatorRegistry, labels: NamespaceLabels) -> None:
+    @kopf.on.event(CLAIMS.group, CLAIMS.version, CLAIMS.plural, registry=registry, id="see-retained-claims")
+    async def observed(event: Any, **_: Any) -> None:
+        with contained("watch-event"):
+            labels.observe(dict(event["object"]), event["type"] == "DELETED")
 
 
 def install_signal_handlers(stop: asyncio.Event) -> None:

@@ -19,12 +19,18 @@ from tools.conda import installed
 
 CHART = Path(__file__).parents[2] / "charts" / "raftkv-operator"
 CLUSTER_CHART = CHART.with_name("raftkv-cluster")
+OLDEST_HELM = "3.14"
 
 
 @cache
 def program() -> str:
     """Returns the Helm binary. Raises `PackageUnavailable`."""
     return HELM.find() or str(installed(HELM.package) / "helm")
+
+
+def oldest_helm() -> Path:
+    """Returns the binary of the oldest Helm that the install guide supports. Raises `PackageUnavailable`."""
+    return installed(f"kubernetes-helm={OLDEST_HELM}") / "helm"
 
 
 def missing_prerequisite() -> str | None:

@@ -10,7 +10,7 @@ from tools import ROOT
 
 pytestmark = pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")
 
-PINNED = {"version": "0.6.0", "replicas": 3}
+PINNED = {"version": "0.9.0", "replicas": 3}
 
 
 def rendered(**values):
@@ -22,7 +22,7 @@ def test_the_default_is_one_cluster_that_keeps_its_data():
     (cluster,) = release.objects
     assert (cluster["kind"], cluster["metadata"]["name"]) == ("RaftKVCluster", "demo")
     assert cluster["spec"] == PINNED
-    assert "keeps the data" in release.notes and "http://demo.shop.svc:2379" in release.notes
+    assert "keeps the data" in release.notes and "https://demo.shop.svc:2379" in release.notes
     assert not release.hooks and not (CLUSTER_CHART / "crds").exists()
 
 
@@ -32,7 +32,7 @@ def test_the_notes_name_the_secret_of_the_default_user():
 
 
 def test_the_production_sample_passes_through_unchanged():
-    *samples, _priority_class = yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text())
+    samples = list(yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text()))
     cluster, schedule = (dict(sample["spec"]) for sample in samples)
     release = rendered(fullnameOverride=schedule.pop("cluster"), spec=cluster, backupSchedule=schedule)
     assert {one["kind"]: one["spec"] for one in release.objects} == {one["kind"]: one["spec"] for one in samples}

@@ -12,7 +12,7 @@ import pytest
 import yaml
 from raftkv_operator.arguments import LEASE_VARIABLE
 
-from tests.chart.helm import CHART, Release, RenderError, helm, missing_prerequisite, render
+from tests.chart.helm import CHART, CLUSTER_CHART, Release, RenderError, helm, missing_prerequisite, render
 from tests.chart.values import EVERYTHING
 from tools.releases import PREVIOUS, commit_of
 
@@ -56,7 +56,8 @@ def test_the_default_chart_matches_the_plain_manifests() -> None:
         one for one in yaml.safe_load_all((ROOT / "deploy" / "rbac.yaml").read_text()) if one["kind"] == "ClusterRole"
     ]
     aggregated = [one for one in release.of("ClusterRole") if one is not role]
-    assert [role["rules"], *(one["rules"] for one in aggregated)] == [one["rules"] for one in roles]
+    own, namespace_labels, *others = (one["rules"] for one in roles)
+    assert [role["rules"], *(one["rules"] for one in aggregated)] == [own + namespace_labels, *others]
     operator = yaml.safe_load((ROOT / "deploy" / "operator.yaml").read_text())["spec"]["template"]["spec"]
     container, plain_container = _pod(release)["spec"]["containers"][0], operator["containers"][0]
     for field in ("image", "livenessProbe", "readinessProbe", "resources", "securityContext"):
@@ -236,7 +237,6 @@ def test_invalid_values_are_rejected_by_the_schema(wrong: dict[str, Any]) -> Non
     ("arguments", "is_installed"),
     [
         (["--kube-version=1.30.0-eks-1"], True),
-        (["--kube-version=1.29.9"], False),
         (["--set=namespaces={a}"], False),
         (["--set=namespaces={a}", "--set=deletionProtection.enabled=true"], True),
         (["--set=deletionProtection.enabled=false"], False),
@@ -247,4 +247,33 @@ def test_the_deletion_policy_is_the_default_where_the_chart_can_install_it(
 ) -> None:
     rendered = helm("template", "raftkv", str(CHART), *arguments)
     assert ("kind: ValidatingAdmissionPolicy" in rendered) == is_installed
-    assert rendered.count("helm.sh/resource-policy: keep") == 3 + 2 * is_installed, "the CRDs and the inert policy"
+    assert rendered.count("helm.sh/resource-policy: keep") == 3, "only the CRDs survive an upgrade that omits them"
+    roles = [one for one in yaml.safe_load_all(rendered) if one and one["kind"] in ("Role", "ClusterRole")]
+    rules = [rule for role in roles for rule in role["rules"] if "namespaces" in rule["resources"]]
+    is_limited = "--set=namespaces={a}" in arguments
+    assert any("patch" in rule["verbs"] for rule in rules) == (is_installed and not is_limited)
+
+
+@pytest.mark.parametrize("chart", [CHART, CLUSTER_CHART], ids=lambda chart: chart.name)
+def test_the_charts_require_kubernetes_1_30(chart: Path) -> None:
+    with pytest.raises(RenderError, match="kubeVersion"):
+        helm("template", "raftkv", str(chart), "--kube-version=1.29.9", "--skip-schema-validation")
+
+
+def test_no_policy_has_parameters_or_matches_other_peoples_namespaced_objects() -> None:
+    """An extension API server stays unready if it may not watch the kind of any policy's parameters."""
+    release = _render(allowedHostPaths=["/mnt/a"])
+    manifests = [one for path in (ROOT / "deploy").rglob("*.yaml") for one in _admission_objects(path.read_text())]
+    objects = [one for one in (*release.objects, *release.hooks, *manifests) if "AdmissionPolicy" in one["kind"]]
+    assert len(objects) == 22
+    for spec in (one["spec"] for one in objects):
+        assert not {"paramKind", "paramRef"} & spec.keys()
+        constraints = spec.get("matchConstraints", {})
+        if any("" in rule["apiGroups"] for rule in constraints.get("resourceRules", ())):
+            selector = constraints["objectSelector"]
+            required = [term["key"] for term in selector.get("matchExpressions", ()) if term["operator"] == "Exists"]
+            assert any(key.startswith("raftkv.dev/") for key in (*required, *selector.get("matchLabels", ())))
+
+
+def _admission_objects(text: str) -> list[dict[str, Any]]:
+    return list(yaml.safe_load_all(text)) if "admissionregistration.k8s.io" in text else []

@@ -74,6 +74,12 @@ metadata:
     {{- include "raftkv-operator.labels" . | nindent 4 }}
 rules:
   {{- include "raftkv-operator.rules" . | nindent 2 }}
+  {{- if include "raftkv-operator.deletionProtection" . }}
+  # For the label raftkv.dev/retained-claims. A Role never has these verbs.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [list, patch]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

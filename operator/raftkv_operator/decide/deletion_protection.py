@@ -1,4 +1,4 @@
-"""Labels a cluster's claims and credential Secrets for the admission policy that protects them from deletion."""
+"""Labels a cluster's claims, credential Secrets and backup schedules for the deletion policy."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def retention_changes(spec: ClusterSpec, observed: Observed) -> list[Action]:
 
 
 def label_changes(spec: ClusterSpec, observed: Observed) -> list[Action]:
-    """Returns the pending changes. Claims lose the label last, because it is the reason to examine the Secrets."""
+    """Returns the pending changes. Claims lose the label last, because it is the reason to examine the others."""
     objects = observed.objects.protection.objects
     if spec.deletion_protection:
         return [SetDeletionProtection(item, enabled=True) for item in objects if not item.label]

@@ -17,6 +17,7 @@ from raftkv_operator.observe.interfaces import (
     CLAIMS,
     NAMESPACES,
     PERSISTENT_VOLUMES,
+    SCHEDULES,
     SECRETS,
     Kube,
     KubeError,
@@ -35,7 +36,7 @@ _NO_POLICY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Protectable:
-    """A claim or Secret of the cluster, with the value of its label."""
+    """A claim, Secret or backup schedule of the cluster, with the value of its label."""
 
     resource: Resource
     name: str
@@ -59,7 +60,7 @@ class Protection:
     """Observed state of a cluster's deletion protection."""
 
     objects: tuple[Protectable, ...] = ()
-    """The claims, followed by the Secrets. Empty if protection is not requested and no claim is labelled."""
+    """The claims, then the Secrets and schedules. Empty if protection is not requested and no claim is labelled."""
     problem: str = ""
     """Why the label is not known to be enforced. Empty if it is, and before the first test."""
     namespace: NamespaceView = NamespaceView()
@@ -93,8 +94,18 @@ class ProtectionReader:
             due = self._probed_at is None or abs(now - self._probed_at) >= PROBE_INTERVAL
             if requested and due and protection_label(admin) == ENABLED:
                 problem, self._probed_at = await self._probe(), now
+        objects += await self._schedules()
         at_risk = requested and self._names.namespace not in PERMANENT_NAMESPACES
         self.found = Protection(tuple(objects), problem, await self._namespace(claims) if at_risk else NamespaceView())
+
+    async def _schedules(self) -> list[Protectable]:
+        try:
+            schedules = await self._kube.select(SCHEDULES, self._names.namespace, "")
+        except KubeError as error:
+            if error.code not in (403, 404):
+                raise
+            return []  # The backup CRDs and their permissions are optional.
+        return [_view(SCHEDULES, raw) for raw in schedules if raw["spec"]["cluster"] == self._names.cluster]
 
     async def _namespace(self, claims: Sequence[Object]) -> NamespaceView:
         try:

@@ -3,19 +3,16 @@
 import pytest
 from raftkv_operator.api.options import RELEASE
 
-from tests.chart.helm import CHART, CLUSTER_CHART, helm
+from tests.chart.helm import CHART, CLUSTER_CHART, OLDEST_HELM, helm, oldest_helm
 from tests.deployment.e2e.kube import NAME, START_SECONDS, cluster, playground, settled, wait_until
 from tools import ROOT
-from tools.conda import installed
 
 pytestmark = pytest.mark.slow
-
-OLDEST_HELM = "3.14"
 
 
 def test_helm_3_installs_and_upgrades_both_charts(tmp_path):
     assert f"Helm {OLDEST_HELM} or later" in (ROOT / "docs/install.md").read_text()
-    binary = installed(f"kubernetes-helm={OLDEST_HELM}") / "helm"
+    binary = oldest_helm()
     (tmp_path / "nothing.yaml").touch()
     options = ("--no-operator", "--apply", str(tmp_path / "nothing.yaml"))
     with playground(tmp_path, *options) as kubectl:

@@ -1,9 +1,6 @@
 """The chart's admission policies through installs, upgrades and uninstalls by Helm, on a real API server."""
 
-import itertools
-
 import pytest
-from raftkv_operator.api.constants import LABEL_CLUSTER
 from raftkv_operator.api.deletion_protection import ENABLED, LABEL
 
 from tests.chart.helm import CHART, helm
@@ -15,7 +12,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 
 SECRETS = "/api/v1/namespaces/default/secrets"
 CLUSTERS = "/apis/raftkv.dev/v1alpha1/namespaces/default/raftkvclusters"
-CLAIM = {"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}
 POLICIES = ("validatingadmissionpolicy,validatingadmissionpolicybinding", "-l", "raftkv.dev/policy=deletion-protection")
 
 
@@ -30,18 +26,10 @@ def uninstall(api):
 
 def test_deletion_protection_is_the_default_survives_an_uninstall_and_ends_when_it_is_disabled_or_deleted(api):
     def expect(*, enforced):
-        assert len(api.kubectl.get(*POLICIES)["items"]) == (4 if enforced else 0)
+        assert len(api.kubectl.get(*POLICIES)["items"]) == (8 if enforced else 0)
         code = 403 if enforced else 200
         wait_until("the policy", lambda: api.call("DELETE", f"{SECRETS}/kept?dryRun=All")[0] == code, START_SECONDS)
-        # A new claim shows whether the API server still updates its cache after the policy was removed once.
-        name = f"team-{next(numbers)}"
-        path = f"/api/v1/namespaces/{name}"
-        api.call("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
-        claim = {**CLAIM, "metadata": {"name": "data", "labels": {LABEL_CLUSTER: "demo"}}}
-        assert api.call("POST", f"{path}/persistentvolumeclaims", claim)[0] == 201
-        wait_until("the claim", lambda: api.call("DELETE", f"{path}?dryRun=All")[0] == code, START_SECONDS)
 
-    numbers = itertools.count()
     api.call("POST", SECRETS, {"metadata": {"name": "kept", "labels": {LABEL: ENABLED}}})
     install(api, "namespaces={default}")
     expect(enforced=False)

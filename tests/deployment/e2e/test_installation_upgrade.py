@@ -1,0 +1,94 @@
+"""An installation of the previous release is upgraded, and then rolled back by the changelog's steps."""
+
+import shlex
+
+import pytest
+from raftkv_operator.api.deletion_protection import NAMESPACE_LABEL
+
+from tests.deployment.e2e.advice import paste
+from tests.deployment.e2e.host_control import EXISTING, own_namespace
+from tests.deployment.e2e.kube import NAME, ROOT, START_SECONDS, Kubectl, playground, wait_until
+from tests.deployment.e2e.shop import Shop
+from tests.support import procedures
+from tools.releases import PREVIOUS, is_known, program, release
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.skipif(EXISTING is not None, reason="replaces the operator, which requires its own playground"),
+    pytest.mark.skipif(not is_known(PREVIOUS), reason="this clone's history lacks the previous release"),
+]
+
+KINDS = "validatingadmissionpolicy,validatingadmissionpolicybinding"
+APPLY = "kubectl apply " + " ".join(
+    f"-f deploy/{name}.yaml" for name in ("crd", "crd-backups", "deletion-protection", "rbac", "operator")
+)
+INSTALL = "helm install raftkv charts/raftkv-operator --namespace raftkv-system --create-namespace"
+
+
+@pytest.mark.parametrize("method", ["chart", "manifests"])
+def test_the_operator_is_upgraded_and_rolled_back_without_parameters_and_without_a_restart(method, tmp_path):
+    by_helm, by_kubectl, rollout, *remove_labels = procedures.ROLL_BACK_OPERATOR.steps()
+    install, upgrade, roll_back = INSTALL, procedures.UPGRADE.steps()[1], by_helm
+    if method == "manifests":
+        install, upgrade, roll_back = APPLY, APPLY, by_kubectl.replace("REPOSITORY", "raftkv")
+        rollout = rollout.replace("deployment/raftkv", "deployment/raftkv-operator")
+    (tmp_path / "nothing.yaml").touch()
+    image = f"raftkv:{PREVIOUS}={shlex.join(program(PREVIOUS))}"
+    options = ("--no-operator", "--apply", str(tmp_path / "nothing.yaml"), "--image", image)
+    with playground(tmp_path, *options) as admin, own_namespace(admin.kubeconfig) as kubectl:
+        operators = Kubectl(admin.kubeconfig, "raftkv-system")
+
+        def deploy(command, cwd=ROOT):
+            paste(admin, f"{command} && {rollout}", cwd=cwd)
+            wait_until("the previous pods to exit", lambda: len(operators.get("pods")["items"]) == 2, START_SECONDS)
+
+        def has_parameters():
+            return any({"paramKind", "paramRef"} & one["spec"].keys() for one in admin.get(KINDS)["items"])
+
+        def labelled():
+            return (
+                bool(admin.get("namespaces", "-l", NAMESPACE_LABEL)["items"]),
+                bool(kubectl.get("rkvbs", "-l", "raftkv.dev/deletion-protection=enabled")["items"]),
+            )
+
+        def check(edit):
+            """The edit shows that the present operator reconciles the cluster."""
+            kubectl.run(
+                "patch", "rkv", NAME, "--type=merge", f'-p={{"spec":{{"upgrade":{{"finalizeAfter":"{edit}"}}}}}}'
+            )
+            shop.check_intact()
+            assert kubectl.get("pod", f"{NAME}-1-0")["metadata"]["uid"] == pod and shop.uids() == objects
+            assert not has_parameters() and "not in force" not in kubectl.get("rkv", NAME)["status"]["message"]
+
+        deploy(install, release(PREVIOUS).sources)
+        shop = Shop(kubectl, PREVIOUS, deletionProtection=True)
+        kubectl.apply(*shop.manifests())
+        shop.open()
+        pod, objects = kubectl.get("pod", f"{NAME}-1-0")["metadata"]["uid"], shop.uids()
+        assert has_parameters()
+
+        deploy(upgrade)
+        wait_until("the labels", lambda: labelled() == (True, True), START_SECONDS)
+        paste(admin, f"kubectl delete namespace {kubectl.namespace}", refused=True)
+        check("48h")
+
+        deploy(roll_back)
+        assert {one["spec"]["containers"][0]["image"] for one in operators.get("pods")["items"]} == {
+            f"raftkv:{PREVIOUS}"
+        }
+        for command in remove_labels:
+            paste(admin, command)
+        check("72h")
+        assert labelled() == (False, False)
+
+        # No label refuses the deletion now. The claim must survive it.
+        kubectl.run("patch", "rkv", NAME, "--type=merge", '-p={"spec":{"deletionProtection":false}}')
+        shop.wait_until_ready()
+        kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
+
+        def is_held():
+            return "keep this namespace Terminating" in admin.run("describe", "namespace", kubectl.namespace)
+
+        wait_until("the denial", is_held, START_SECONDS)
+        assert "deletionTimestamp" not in kubectl.get("pvc", f"data-{NAME}-1")["metadata"]
