@@ -1,11 +1,12 @@
 """An installation of the previous release is upgraded, and then rolled back by the changelog's steps."""
 
+import re
 import shlex
 
 import pytest
 from raftkv_operator.api.deletion_protection import NAMESPACE_LABEL
 
-from tests.deployment.e2e.advice import paste
+from tests.deployment.e2e.advice import advised, paste
 from tests.deployment.e2e.host_control import EXISTING, own_namespace
 from tests.deployment.e2e.kube import NAME, ROOT, START_SECONDS, Kubectl, playground, wait_until
 from tests.deployment.e2e.shop import Shop
@@ -68,6 +69,9 @@ def test_the_operator_is_upgraded_and_rolled_back_without_parameters_and_without
         pod, objects = kubectl.get("pod", f"{NAME}-1-0")["metadata"]["uid"], shop.uids()
         assert has_parameters()
 
+        if method == "chart":
+            for value in ("image.repository", "nodeImage"):
+                assert f"{value} must not include" in paste(admin, f"{upgrade} --set {value}=raftkv:1", refused=True)
         deploy(upgrade)
         wait_until("the labels", lambda: labelled() == (True, True), START_SECONDS)
         paste(admin, f"kubectl delete namespace {kubectl.namespace}", refused=True)
@@ -82,13 +86,25 @@ def test_the_operator_is_upgraded_and_rolled_back_without_parameters_and_without
         check("72h")
         assert labelled() == (False, False)
 
-        # No label refuses the deletion now. The claim must survive it.
-        kubectl.run("patch", "rkv", NAME, "--type=merge", '-p={"spec":{"deletionProtection":false}}')
-        shop.wait_until_ready()
-        kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
+        _check_that_the_claim_outlasts_the_namespace(shop)
 
-        def is_held():
-            return "keep this namespace Terminating" in admin.run("describe", "namespace", kubectl.namespace)
 
-        wait_until("the denial", is_held, START_SECONDS)
-        assert "deletionTimestamp" not in kubectl.get("pvc", f"data-{NAME}-1")["metadata"]
+def _check_that_the_claim_outlasts_the_namespace(shop):
+    """No label refuses the deletion after a rollback. The advice in the namespace's status keeps the volume."""
+    kubectl = shop.kubectl
+    kubectl.run("patch", "rkv", NAME, "--type=merge", '-p={"spec":{"deletionProtection":false}}')
+    shop.wait_until_ready()
+    kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
+
+    def denial():
+        return re.search(r"the retained claims .*?=disabled", kubectl.run("describe", "namespace", kubectl.namespace))
+
+    wait_until("the denial", denial, START_SECONDS)
+    claim = kubectl.get("pvc", f"data-{NAME}-1")
+    assert "deletionTimestamp" not in claim["metadata"]
+    (retain,) = procedures.RETAIN_VOLUMES.steps()
+    paste(kubectl, retain.replace("kubectl get", f"kubectl get -n {kubectl.namespace}"))
+    paste(kubectl, advised(denial()[0]))
+    volume = claim["spec"]["volumeName"]
+    kubectl.run("wait", "pv", volume, "--for=jsonpath={.status.phase}=Released", "--timeout=180s")
+    assert any((kubectl.folder / "state" / "volumes" / volume).rglob("data.mdb"))

@@ -95,6 +95,8 @@ def test_an_upgrade_with_incomplete_values_deletes_neither_the_cluster_nor_its_s
     assert "spec.version is required" in release.upgrade("--set spec.replicas=1", refused=True)
     assert "spec.replicas is required" in release.upgrade(version, refused=True)
     both = f"{version} --set spec.replicas=1"
+    assert "remove the value" in release.upgrade("--reuse-values --set backupSchedule.cluster=a", refused=True)
+    assert "set fullnameOverride" in release.upgrade("--reuse-values --set fullnameOverride=Demo", refused=True)
     renamed = release.upgrade(both, refused=True)
     override = re.search(r"fullnameOverride=\w+", renamed)[0]
     unscheduled = release.upgrade(f"{both} --set {override}", refused=True)

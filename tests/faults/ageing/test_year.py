@@ -12,7 +12,7 @@ from datetime import timedelta
 
 import pytest
 import yaml
-from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, PODS, SCHEDULES, SECRETS
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, PODS, PRIORITY_CLASSES, SCHEDULES, SECRETS
 
 from tests.support.cert_manager import issue
 from tests.support.manual import ROOT
@@ -146,6 +146,7 @@ def _long_unless(is_selected):
 def test_a_sample_serves_and_is_backed_up_for_a_year(path):
     specs = {item["kind"]: item.get("spec") for item in yaml.safe_load_all(path.read_text())}
     world, spec = TlsWorld(), specs["RaftKVCluster"]
+    world.store(PRIORITY_CLASSES, yaml.safe_load((ROOT / "deploy/priority-class.yaml").read_text()))
     if issuer := spec.get("tls", {}).get("issuerRef"):
         _install_ca(world, issuer["name"])
     run_year(world, spec, specs.get("RaftKVBackupSchedule", NIGHTLY))
