@@ -125,7 +125,7 @@ def test_an_invalid_manifest_is_detected(page: str, error: str) -> None:
 
 
 def test_the_production_sample_sets_each_field_that_the_checklist_names():
-    cluster, schedule, _priority_class = yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text())
+    cluster, schedule = yaml.safe_load_all((ROOT / "deploy/samples/production.yaml").read_text())
     checklist = (ROOT / "docs/production.md").read_text().partition("## In the manifest")[2].partition("## ")[0]
     fields = set(re.findall(r"`([a-z][A-Za-z.]+)`", checklist)) - {"power"}
     assert "deletionProtection" in fields

@@ -178,8 +178,6 @@ def test_cluster_names_are_validated(name: str, good: bool) -> None:
 @pytest.mark.parametrize("path", sorted((ROOT / "deploy/samples").glob("*.yaml")), ids=lambda p: p.stem)
 def test_sample_manifests_pass_crd_validation(path: Path) -> None:
     for document in yaml.safe_load_all(path.read_text()):
-        if document["kind"] == "PriorityClass":
-            continue
         assert document["apiVersion"] == constants.API_VERSION
         if document["kind"] == constants.KIND:
             assert _validate(document["spec"], name=document["metadata"]["name"]) == []

@@ -96,6 +96,17 @@ CLUSTER_CHART = Procedure(
     "## Install, scale and uninstall",
     *("spec:", "helm install", _WAIT, "helm upgrade", "helm uninstall", "kubectl delete pvc"),
 )
+LEAVE_UNINSTALLING = Procedure("../charts/raftkv-cluster/README.md", "## A refused uninstall", "helm rollback")
+UNDO_PROTECTION = Procedure(
+    "../charts/raftkv-cluster/README.md", "## A refused rollback", "helm get values", "helm upgrade", "helm upgrade"
+)
+TURN_POLICY_OFF = Procedure("accidental-deletion.md", "### Turn the policy off", "kubectl delete")
+REPAIR_POLICIES = Procedure("../CHANGELOG.md", "#### With the operator", "kubectl delete validatingadmissionpolicy")
+ROLL_BACK_OPERATOR = Procedure(
+    "../CHANGELOG.md",
+    "### Rollback steps",
+    *("helm upgrade", "kubectl set image", "kubectl rollout status", "kubectl label namespace", "kubectl label rkvbs"),
+)
 UPGRADE_CLUSTER_CHART = Procedure("../charts/raftkv-cluster/README.md", "## Upgrade", "helm upgrade", _WAIT)
 ONE_NODE = Procedure("install.md", "## On one node", "make image", "kind load", "helm install", _APPLY, _WAIT)
 DOCKER_RUN = Procedure("install.md", "## On macOS or Windows", "docker build", "docker run", "docker run")

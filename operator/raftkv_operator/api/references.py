@@ -1,7 +1,6 @@
 """Validates the names by which a spec refers to other objects.
 
-The CRDs do not reject invalid names. Kubernetes 1.29 would then reject every update of an already stored resource,
-including the removal of its finalizer.
+The CRDs do not reject invalid names, so that a manifest that an earlier release accepted can still be applied.
 """
 
 from __future__ import annotations

@@ -33,6 +33,10 @@ def risky_settings(spec: ClusterSpec, observed: Observed) -> Iterator[Finding]:
     if edited := [f"{observed.name}-{number} ({editor})" for number, editor in editors(spec, observed).items()]:
         cause = f"StatefulSets were edited directly, so their next pods differ from the spec: {', '.join(edited)}"
         yield Finding("StatefulSetEdited", cause, undo_edits(observed))
+    if observed.placement.priority_class_missing:
+        text = f"PriorityClass {spec.pod.priority_class} does not exist, so no member's pod can be created"
+        instruction = "Create the class, as in deploy/priority-class.yaml, or change spec.scheduling.priorityClassName"
+        yield Finding("PriorityClassMissing", text, Remedy("CorrectSpec", instruction))
     quota = spec.quota_bytes or DEFAULT_QUOTA_BYTES
     smallest = min((claim.capacity for claim in observed.member_claims if claim.capacity), key=quantity, default="")
     if smallest and max(quantity(smallest), quantity(spec.storage_size)) <= quota:

@@ -96,6 +96,8 @@ class Placement:
     """The pods that request a Kubernetes node for a member, by member number."""
     offered_access_mode: str = ""
     """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
+    priority_class_missing: bool = False
+    """Whether ``spec.scheduling.priorityClassName`` is known not to exist."""
 
 
 @dataclass(frozen=True, slots=True)

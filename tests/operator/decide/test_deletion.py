@@ -20,6 +20,7 @@ from raftkv_operator.observe.interfaces import (
     CLUSTERS,
     NAMESPACES,
     PERSISTENT_VOLUMES,
+    SCHEDULES,
     SECRETS,
     SERVICES,
     STATEFUL_SETS,
@@ -119,6 +120,18 @@ def test_deletion_protection_does_not_block_member_replacement_scale_in_or_user_
     edit(protected, replicas=1, auth={})
     protected.settle()
     assert len(protected.of(CLAIMS)) == 2 and protected.get(SECRETS, "demo-user-app") is None
+
+
+def test_the_protection_covers_only_the_clusters_own_schedules_and_keeps_an_exemption(protected):
+    def schedule(name, cluster, labels):
+        return protected.store(SCHEDULES, {"metadata": {"name": name, "labels": labels}, "spec": {"cluster": cluster}})
+
+    schedules = schedule("own", "demo", {}), schedule("other", "shop", {}), schedule("old", "demo", {LABEL: "disabled"})
+    protected.settle()
+    assert list(map(protection_label, schedules)) == [ENABLED, "", "disabled"]
+    edit(protected, deletionProtection=False)
+    protected.settle()
+    assert list(map(protection_label, schedules)) == ["", "", "disabled"]
 
 
 @pytest.fixture
