@@ -1,13 +1,16 @@
-"""The backups of an earlier cluster with the same name and namespace, found beside those of an empty new cluster.
+"""The backups of an earlier cluster with the same name, found by a new cluster that has none of its own.
 
 A schedule finds them (``backups.earlier_files``) and copies the finding to an annotation of the cluster, which then
 stalls until the user restores them or confirms the empty start (``decide.bootstrap.empty_start``). Both annotations
 name the cluster ID, so that a copy in Git does not apply to a later cluster.
+
+A restore with ``allowEmpty`` finds those of another namespace itself. The cluster then stalls before it serves clients.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -23,6 +26,8 @@ ANNOTATION_EARLIER_DATA: Final = f"{constants.GROUP}/earlier-data"
 ANNOTATION_START_AFRESH: Final = f"{constants.GROUP}/start-afresh"
 """The ID of a cluster that started empty on purpose. Users set it."""
 REASON: Final = "EarlierDataFound"
+_OTHER_OWNER: Final = re.compile(r"holds no backup of the cluster \S+, but backups of the cluster (\S+)/(\S+): ")
+"""Matches the message with which ``raftkv snapshot restore --allow-empty`` exits with 81."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,27 +38,29 @@ class EarlierData:
     """ID of the empty cluster."""
     source: BackupLocation
     time: str
+    namespace: str = ""
+    """The earlier cluster's namespace, if it is another one."""
 
     def encode(self) -> str:
         """Returns the value of ``ANNOTATION_EARLIER_DATA``."""
-        return json.dumps({"clusterID": self.cluster_id, "from": self.source.to_spec(), "time": self.time})
+        other = {"namespace": self.namespace} if self.namespace else {}
+        return json.dumps({"clusterID": self.cluster_id, "from": self.source.to_spec(), "time": self.time, **other})
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
         """Parses the output of ``encode``. Returns None for any other text, because the annotation can be edited."""
         try:
             raw = json.loads(text)
-            return cls(raw["clusterID"], BackupLocation.parse(raw["from"]), raw["time"])
+            return cls(raw["clusterID"], BackupLocation.parse(raw["from"]), raw["time"], raw.get("namespace", ""))
         except (AttributeError, KeyError, TypeError, ValueError):
             return None
 
     def problem(self, namespace: str, cluster: str) -> str:
         """Returns the description of the finding, with the command that confirms the empty start."""
-        confirm = ("kubectl", "annotate", "rkv", cluster, "-n", namespace, "--overwrite")
+        which = f"this name in the namespace {self.namespace}" if self.namespace else "this name and namespace"
         return (
             f"cluster {cluster} started empty, but {self.source.shown()} holds the data of an earlier cluster with "
-            f"this name and namespace, from {self.time}. If the empty start is intended, run "
-            f"`{shlex.join(confirm)} {ANNOTATION_START_AFRESH}={self.cluster_id}`"
+            f"{which}, from {self.time}. {confirmation(namespace, cluster, self.cluster_id)}"
         )
 
     def remedy(self, namespace: str, cluster: str) -> Remedy:
@@ -67,6 +74,23 @@ class EarlierData:
         )
 
 
+def confirmation(namespace: str, cluster: str, cluster_id: str) -> str:
+    """Returns the sentence with the command that confirms an empty start."""
+    command = ("kubectl", "annotate", "rkv", cluster, "-n", namespace, "--overwrite")
+    return f"If the empty start is intended, run `{shlex.join(command)} {ANNOTATION_START_AFRESH}={cluster_id}`"
+
+
+def other_owner(restore_error: str) -> dict[str, str] | None:
+    """Returns the value of ``bootstrap.restore.owner`` for the backups that kept a restore from starting empty."""
+    found = _OTHER_OWNER.search(restore_error)
+    return {"namespace": found[1], "name": found[2]} if found else None
+
+
+def is_confirmed(identity: ClusterIdentity, annotations: Mapping[str, str]) -> bool:
+    """Returns whether the user has confirmed this cluster's empty start with the annotation."""
+    return annotations.get(ANNOTATION_START_AFRESH) == hex_id(identity.cluster_id)
+
+
 def started_empty(spec: ClusterSpec, identity: ClusterIdentity) -> bool:
     """Returns whether this custom resource bootstrapped the open cluster without data."""
     bootstrapped = identity.phase == "Opened" and bool(identity.first_member) and not identity.abandoned
@@ -77,5 +101,5 @@ def started_empty(spec: ClusterSpec, identity: ClusterIdentity) -> bool:
 
 def is_afresh(spec: ClusterSpec, identity: ClusterIdentity, annotations: Mapping[str, str]) -> bool:
     """Returns whether the user chose an empty start, with the annotation or by superseding retained claims."""
-    confirmed = annotations.get(ANNOTATION_START_AFRESH) == hex_id(identity.cluster_id)
-    return confirmed or (bool(identity.superseded) and not identity.origin and started_empty(spec, identity))
+    supersedes_claims = bool(identity.superseded) and not identity.origin and started_empty(spec, identity)
+    return is_confirmed(identity, annotations) or supersedes_claims

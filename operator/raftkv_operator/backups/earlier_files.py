@@ -61,6 +61,9 @@ def search(schedule: Object, to: BackupLocation, cluster: Cluster | None, pod: O
         # The most recent cluster may have started empty by mistake too.
         others = (item for item in listed if item["cluster_id"] != cluster.cluster_id)
         earlier: Object = max(others, key=lambda item: item["revision"], default={})
+        if not earlier and (namesakes := attempt.result(pod).get("other_namespaces")):
+            earlier = namesakes[0]
+            subject["namespace"] = earlier["namespace"]
         return _report({**subject, "newest": earlier.get("name", ""), "time": earlier.get("time", "")}, to, cluster)
     expired = now - (parse_time(pod["metadata"]["creationTimestamp"]) or now) >= RETRY_AFTER
     error = attempt.failure(pod) if attempt.finished(pod) else blocked_reason(pod.get("status") or {})
@@ -74,7 +77,8 @@ def _report(
     if not status.get("newest"):
         return Search(status, write=cleanup)
     path = "/".join(filter(None, (to.path, cluster.names.cluster, status["newest"])))
-    found = EarlierData(cluster.cluster_id, replace(to, path=path, encrypt_to=TO_KEY), status["time"])
+    source = replace(to, path=path, encrypt_to=TO_KEY)
+    found = EarlierData(cluster.cluster_id, source, status["time"], status.get("namespace", ""))
     # The first finding stays, so that two schedules do not overwrite each other's.
     known = EarlierData.parse(cluster.annotations.get(ANNOTATION_EARLIER_DATA, ""))
     if known is not None and known.cluster_id == found.cluster_id:

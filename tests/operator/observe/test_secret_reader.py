@@ -15,6 +15,7 @@ CLAIM = {"kind": CLAIMS.kind, "name": "data-demo-1", "uid": "claim"}
 CLUSTER = {"kind": constants.KIND, "name": "demo", "uid": UID, "controller": True}
 EARLIER = CLUSTER | {"uid": "earlier"}
 RESTORED = {"ownerReferences": None}
+FROM_HERE = {"annotations": {constants.ANNOTATION_NAMESPACE: "default"}}
 
 
 def read(changes):
@@ -32,7 +33,7 @@ def read(changes):
     {
         "own": ({"ownerReferences": [CLAIM, CLUSTER]}, ["controlled"]),
         "retained": ({}, ["inherited"]),
-        "owned without control": ({"ownerReferences": [CLUSTER | {"controller": False}]}, []),
+        "owned without control": ({"ownerReferences": [CLUSTER | {"controller": False}]}, ["adoptable"]),
         "earlier custom resource": ({"ownerReferences": [CLAIM, EARLIER]}, ["inherited"]),
         "controller of another kind": ({"ownerReferences": [CLAIM, EARLIER | {"kind": "ExternalSecret"}]}, []),
         "controller with another name": ({"ownerReferences": [CLAIM, EARLIER | {"name": "other"}]}, []),
@@ -40,13 +41,21 @@ def read(changes):
         "other manager": ({"labels": LABELS | {constants.LABEL_MANAGED_BY: "Helm"}}, []),
         "other cluster name": ({"labels": LABELS | {constants.LABEL_CLUSTER: "other"}}, []),
         "restored": (RESTORED | {"labels": LABELS | {constants.LABEL_CLUSTER_ID: "c1"}}, ["inherited"]),
-        "restored, other cluster ID": (RESTORED | {"labels": LABELS | {constants.LABEL_CLUSTER_ID: "ff"}}, []),
-        "restored, no cluster ID": (RESTORED, []),
+        "restored, other cluster ID": (
+            RESTORED | {"labels": LABELS | {constants.LABEL_CLUSTER_ID: "ff"}},
+            ["adoptable"],
+        ),
+        "restored, no cluster ID": (RESTORED, ["adoptable"]),
+        "saved here": (RESTORED | FROM_HERE, ["inherited"]),
+        "saved elsewhere": (RESTORED | {"annotations": {constants.ANNOTATION_NAMESPACE: "shop"}}, ["adoptable"]),
+        "renamed": (RESTORED | FROM_HERE | {"labels": LABELS | {constants.LABEL_CLUSTER: "other"}}, ["adoptable"]),
+        "not generated": (RESTORED | FROM_HERE | {"labels": None}, []),
+        "being deleted with its cluster": (FROM_HERE | {"ownerReferences": [EARLIER]}, ["adoptable"]),
     }
 )
-def test_a_secret_is_inherited_only_together_with_its_disks(changes, expected):
+def test_a_secret_is_inherited_only_with_its_disks_or_in_its_own_namespace(changes, expected):
     view = read(changes)
-    assert [name for name in ("controlled", "inherited") if getattr(view, name)] == expected
+    assert [name for name in ("controlled", "inherited", "adoptable") if getattr(view, name)] == expected
 
 
 def test_claims_are_separated_from_the_other_owners():

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import shlex
 
 import pytest
+from raftkv_node.backup.owners import Owner
 from raftkv_operator.api.earlier_data import ANNOTATION_EARLIER_DATA, ANNOTATION_START_AFRESH, EarlierData
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import REVISION_STEP
@@ -93,7 +95,7 @@ def test_a_refused_restore_is_reported_whole_and_never_starts_empty(code, messag
     world.backups.refusals.clear()
     world.backups.places.add(DIRECTORY)
     world.settle()
-    assert world.status["identity"]["revisionSteps"] == 1
+    assert world.status["identity"]["revisionFloor"] > REVISION_STEP
 
 
 def test_a_recovery_neither_starts_from_a_standing_request_nor_starts_empty():
@@ -109,6 +111,35 @@ def test_a_recovery_neither_starts_from_a_standing_request_nor_starts_empty():
         world.apply({**spec, "bootstrap": bootstrap})
         run_passes(world, 60)
         assert world.condition("Stalled")["reason"] == "PreparationFailed" and len(world.clusters) == 1
+
+
+def _in_another_namespace():
+    world = World(manifest())
+    world.backups.other_owners[DIRECTORY] = Owner("shop", "demo")
+    run_passes(world)
+    assert world.condition("Stalled")["reason"] == "EarlierDataFound" and not world.clusters
+    return world
+
+
+def test_the_files_of_another_namespace_are_restored_by_the_remedy():
+    world = _in_another_namespace()
+    patch = json.loads(shlex.split(world.status["remedy"]["command"])[-1])["spec"]["bootstrap"]["restore"]
+    assert patch == {"allowEmpty": None, "owner": {"namespace": "shop", "name": "demo"}}
+    world.apply(manifest(restore={"from": STANDING["restore"]["from"], "owner": patch["owner"]}))
+    world.settle()
+    (raft,) = world.clusters.values()
+    assert raft.revision > REVISION_STEP and world.status["identity"]["origin"].endswith("of the cluster shop/demo")
+
+
+def test_the_files_of_another_namespace_are_ignored_only_after_the_confirmation():
+    world = _in_another_namespace()
+    cluster_id = world.status["clusterID"]
+    assert f"{ANNOTATION_START_AFRESH}={cluster_id}`" in world.status["message"]
+    world.cluster["metadata"]["annotations"] = {ANNOTATION_START_AFRESH: cluster_id}
+    world.settle()
+    world.check_settled()
+    (raft,) = world.clusters.values()
+    assert raft.revision < REVISION_STEP and Cluster.read(world.cluster).is_afresh
 
 
 def _empty_beside_earlier_data():

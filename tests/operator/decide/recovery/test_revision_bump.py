@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import pytest
+from raftkv_node.util.revisions import clock_revision
+from raftkv_operator.api.restore import REVISION_STEP
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.decisions import Stall
 
@@ -54,3 +56,5 @@ def test_m2_restoring_an_older_backup_starts_above_every_served_revision() -> No
         newest = max(one.revision for one in world.clusters.values())
         lose_quorum_and_restore(world, revision or newest)
         world.dead_hosts.clear()
+    lead = max(one.revision for one in world.clusters.values()) - clock_revision(world.now.timestamp())
+    assert lead < REVISION_STEP, "no recovery adds a fixed step"
