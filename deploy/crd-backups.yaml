@@ -635,13 +635,14 @@ spec:
                 lastRevision: {description: Cluster revision that the most recent successful backup contains., type: integer, format: int64}
                 earlierFiles:
                   description: >-
-                    Result of the search for the files of an earlier cluster with the same name and namespace. The search
+                    Result of the search for the files of an earlier cluster with the same name. The search
                     runs once if the cluster started empty.
                   type: object
                   properties:
                     clusterID: {description: ID of the cluster that started empty., type: string}
                     directory: {description: The directory that was searched., type: string}
                     newest: {description: The earlier cluster's newest archive or backup. Empty if there is none., type: string}
+                    namespace: {description: The earlier cluster's namespace. Unset if it is this one., type: string}
                     time: {description: Time of that state., type: string}
                 restoreDrill:
                   description: The last successful restore drill. The condition RestoreVerified reports failures.

@@ -72,6 +72,7 @@ PREPARE_FOR_DISASTER = Procedure("disaster-recovery.md", "## Prepare", _MANIFEST
 RECOVER_FROM_BUCKET = Procedure(
     "disaster-recovery.md", "## Recover", *["kubectl create secret"] * 2, _APPLY, _WAIT, "kubectl logs"
 )
+KEEP_SECRETS = Procedure("disaster-recovery.md", "## Keep the CA and the passwords", "kubectl get", "kubectl create")
 EMPTY_START = Procedure(
     "disaster-recovery.md", "## If the cluster started empty", _WAIT, "kubectl get", "kubectl annotate"
 )

@@ -70,6 +70,10 @@ ANNOTATION_ABANDONED: Final = f"{GROUP}/given-up"
 ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
 # Claim annotation: a copy of ``status.identity.revisionSteps``, from which a later restore counts its revision bump.
 ANNOTATION_REVISION_STEPS: Final = f"{GROUP}/revision-steps"
+# Claim annotation: a copy of ``status.identity.revisionFloor``.
+ANNOTATION_REVISION_FLOOR: Final = f"{GROUP}/revision-floor"
+# Secret annotation: the namespace for which the credentials were generated or adopted. A copy keeps the original's.
+ANNOTATION_NAMESPACE: Final = f"{GROUP}/namespace"
 # Pod annotations: the template that the pod was created from (``api.template``).
 ANNOTATION_SETTINGS: Final = f"{GROUP}/settings"
 ANNOTATION_POD: Final = f"{GROUP}/pod-hash"

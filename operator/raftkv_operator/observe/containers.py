@@ -22,7 +22,7 @@ OOM_KILLED: Final = "OOMKilled"
 MESSAGE_LIMIT_CHARACTERS: Final = 300
 """Maximum length of a message taken from a container, the scheduler or a kubelet."""
 
-_OWN_EXIT_CODES: Final = frozenset({1, 2, 3, *range(64, 81)})
+_OWN_EXIT_CODES: Final = frozenset({1, 2, 3, *range(64, 82)})
 """Exit codes of ``raftkv`` itself, which prints the cause as its last line (docs/reference/exit-codes.md)."""
 _RUNTIME_FAILURES: Final = ("StartError", "ContainerCannotRun", "ContainerStatusUnknown")
 """Termination reasons whose message comes from the container runtime or the kubelet."""

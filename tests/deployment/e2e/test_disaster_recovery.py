@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import grpc
 import pytest
 import yaml
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_operator.api.restore import REVISION_STEP
+from raftkv_node.util.revisions import MIN_GAP
 
 from tests.deployment.cluster.shell import Workstation
 from tests.deployment.e2e.host_control import own_namespace
@@ -32,12 +33,25 @@ class Site:
     def __init__(self, kubectl: Kubectl, directory: Path, endpoint: str) -> None:
         self.kubectl, self._directory, self._endpoint = kubectl, directory, endpoint
         self._workstation = Workstation(kubectl, directory)
-        (directory / "keys.txt").write_text(new_key())
+        if not (directory / "keys.txt").exists():
+            (directory / "keys.txt").write_text(new_key())
+
+    def moved_to(self, kubectl: Kubectl) -> Site:
+        """Returns another namespace with the same bucket and the same files on the workstation."""
+        return Site(kubectl, self._directory, self._endpoint)
+
+    def credentials(self) -> list[str]:
+        data = self.kubectl.get("secret", "demo-user-app")["data"]
+        return [data["ca.crt"], data["password"]]
+
+    def is_stalled_with(self, reason: str) -> bool:
+        conditions = self.kubectl.get("rkv/demo").get("status", {}).get("conditions", ())
+        return any((one["type"], one["reason"]) == ("Stalled", reason) for one in conditions)
 
     def run(self, command: str) -> str:
         return self._workstation.run(command.replace("=KEY_ID", f"={KEY}").replace("=SECRET_KEY", f"={SECRET}"))
 
-    def recover(self, *, restore: bool = True, replicas: int = 3) -> None:
+    def recover(self, *, restore: bool = True, replicas: int = 3, wait: bool = True) -> None:
         (manifest,) = procedures.PREPARE_FOR_DISASTER.steps()
         cluster, schedule = yaml.safe_load_all(manifest.replace("https://s3.example.com", self._endpoint))
         cluster["spec"]["replicas"] = replicas
@@ -45,7 +59,7 @@ class Site:
             del cluster["spec"]["bootstrap"]
         (self._directory / "demo.yaml").write_text(yaml.safe_dump_all([cluster, schedule]))
         *steps, ready, _ = procedures.RECOVER_FROM_BUCKET.steps()
-        for step in (*steps, ready) if restore else steps:
+        for step in (*steps, ready) if restore and wait else steps:
             self.run(step)
 
     def status(self, kind: str = "rkv/demo") -> dict:
@@ -97,7 +111,7 @@ def test_the_same_manifest_starts_empty_on_the_first_day_and_restores_after_a_di
     site.run("kubectl wait --for=condition=Ready rkvbs/nightly --timeout=3m")
     site.put(b"/first")
     old_login, served = client_of(site.kubectl, "demo"), site.put(b"/second")
-    assert served < REVISION_STEP
+    assert served < MIN_GAP
     site.lose_everything(served)
 
     site.recover()
@@ -106,9 +120,28 @@ def test_the_same_manifest_starts_empty_on_the_first_day_and_restores_after_a_di
         site.put(b"/stale", old_login)
     assert first_response_after_resume(site.kubectl, "demo", served + 1).compact_revision > served
     assert site.keys() == [b"/first", b"/second"]
-    assert site.put(b"/third") > served + REVISION_STEP
+    assert site.put(b"/third") > served + MIN_GAP
     site.run("kubectl wait --for=condition=Ready rkvbs/nightly --timeout=3m")
     assert "earlierFiles" not in site.status("rkvbs/nightly")
+
+
+def test_another_namespace_recovers_with_the_saved_secrets_by_the_printed_commands(site: Site) -> None:
+    save, create = procedures.KEEP_SECRETS.steps()
+    site.recover(replicas=1)
+    site.run("kubectl wait --for=condition=Ready rkvbs/nightly --timeout=3m")
+    served, credentials = site.put(b"/first"), site.credentials()
+    site.run(save)
+    site.lose_everything(served)
+    with own_namespace(site.kubectl.kubeconfig) as inside:
+        other = site.moved_to(inside)
+        other.run(create)
+        other.recover(replicas=1, wait=False)
+        for reason in ("NameConflict", "EarlierDataFound"):
+            wait_until(reason, partial(other.is_stalled_with, reason), START_SECONDS)
+            other.run(other.status()["remedy"]["command"])
+        other.run("kubectl wait --for=condition=Ready rkv/demo --timeout=3m")
+        assert (other.keys(), other.credentials()) == ([b"/first"], credentials)
+        assert other.put(b"/second") > served + MIN_GAP
 
 
 def test_an_empty_start_is_reported_and_both_printed_remedies_work(site: Site) -> None:

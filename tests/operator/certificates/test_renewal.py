@@ -31,7 +31,7 @@ from tests.support.operator.certificates import (
     secrets,
     secure,
 )
-from tests.support.operator.world import NAME, World, sample
+from tests.support.operator.world import NAME, World
 
 pytestmark = pytest.mark.slow
 

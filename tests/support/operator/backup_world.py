@@ -41,6 +41,8 @@ class BackupWorld(ObjectApi):
         """The stored files, each with the result that verifying it gives."""
         self.histories: list[Object] = []
         """The newest state of each cluster ID that has files with the cluster's name and namespace."""
+        self.namesakes: list[Object] = []
+        """The newest state of a cluster with that name in another namespace."""
         self.result = RESULT
         self.has_private_key = True
         self.executed: list[Object] = []
@@ -218,7 +220,7 @@ class BackupWorld(ObjectApi):
         if old_image and (verb in ("list", "verify") or "--unless-exists" in flags):
             return 64, "unrecognized arguments"
         if verb == "list" and "--namespace" in flags:
-            return 0, json.dumps({"clusters": self.histories})
+            return 0, json.dumps({"clusters": self.histories, "other_namespaces": self.namesakes})
         if verb == "list":
             return 0, json.dumps({"files": self._matching(place, flags["--match"])})
         assert re.fullmatch(r"(/backups|s3://prod)/demo/[a-z0-9-]+\.[0-9]{8}\.db", place), place

@@ -5,6 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from google.protobuf import json_format
+from raftkv_node.backup.inventory import Backup
+from raftkv_node.backup.newest import InOtherNamespace
+from raftkv_node.backup.owners import Owner
 from raftkv_node.backup.parsers import restore_parser
 from raftkv_node.pb import admin_pb2
 from raftkv_operator.api import constants
@@ -15,7 +18,7 @@ from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS
 from raftkv_operator.observe.timestamps import format_time
 
-from tests.support.operator.recoveries import recreate_cluster
+from tests.support.operator.recoveries import raised_revision, recreate_cluster
 from tests.support.operator.rules import NAME, ViolationError
 
 if TYPE_CHECKING:
@@ -31,6 +34,8 @@ class Backups:
         """The locations that can be restored from."""
         self.revisions: dict[str, int] = {}
         """The revision of the backup at each location. Defaults to 1."""
+        self.other_owners: dict[str, Owner] = {}
+        """The owner of the files in each directory that holds only another cluster's."""
         self.refusals: dict[str, tuple[int, str]] = {}
         """The exit code and message with which a restore from a directory refuses to choose."""
         self.tries = 0
@@ -96,6 +101,13 @@ class Backups:
             self._end(pod, *self.refusals[chosen.file])
             return
         found = chosen.file in self.places
+        if (other := self.other_owners.get(chosen.file)) is not None:
+            found = chosen.owner == str(other)
+            if chosen.allow_empty and not chosen.afresh:
+                own = Owner(chosen.namespace, chosen.cluster_name)
+                error = InOtherNamespace(chosen.file, own, [Backup("archive-1", 0, 0, owner=other)])
+                self._end(pod, error.exit_code, f"raftkv snapshot restore: {error}")
+                return
         if not found and not chosen.allow_empty:
             self._end(pod, 71, f"raftkv snapshot restore: {chosen.file} is not there")
             return
@@ -126,7 +138,8 @@ class Backups:
         served = max([raft.revision for raft in world.clusters.values()])
         begun = world.clusters[issued.cluster_id]
         if found:
-            begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision
+            known, bump = max(self.revisions.get(chosen.file, 1), chosen.served_revision), chosen.bump_revision
+            begun.revision = raised_revision(world, pod, known) if bump is None else known + bump
         # A user may lower the bump of a first cluster.
         protected = found and "bumpRevision" not in world.cluster["spec"].get("bootstrap", {}).get("restore", {})
         if (protected or world.status["identity"].get("givenUp")) and begun.revision <= served:

@@ -28,6 +28,7 @@ def on_claim(**claim_spec: Any) -> dict[str, Any]:
 VALID_SPECS = [
     restored(**FILE, allowEmpty=True),
     restored(**FILE, bumpRevision=0),
+    restored(**FILE, owner={"namespace": "shop", "name": "orders"}),
     {"replicas": 3, "logBuffer": {**PMEM, "survivesPowerLoss": True}},
     {"replicas": 3, "logBuffer": MEMORY},
     {"replicas": 3, "logBuffer": {**LOCAL_DISK, "size": "1Gi"}},
@@ -183,6 +184,7 @@ RULE_VIOLATIONS = [
     (restored(**FILE, backup="nightly"), crd_messages.MESSAGE_ONE_SOURCE),
     (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), crd_messages.MESSAGE_ONE_POINT),
     (restored(**FILE, allowEmpty=True, bumpRevision=0), crd_messages.MESSAGE_ALLOW_EMPTY),
+    (restored(**FILE, allowEmpty=True, owner={"namespace": "shop", "name": "orders"}), crd_messages.MESSAGE_OWNER),
     (restored(backup="nightly", allowEmpty=True), crd_messages.MESSAGE_ALLOW_EMPTY),
     (restored(**FILE, at="yesterday"), crd_messages.MESSAGE_TIME),
     ({"replicas": 3, "consensus": {"maxVoters": 4}}, crd_messages.MESSAGE_ODD),

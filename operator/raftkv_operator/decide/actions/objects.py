@@ -67,7 +67,7 @@ class WriteCertificate(Action):
 
 @dataclass(frozen=True, slots=True)
 class SetSecretOwners(Action):
-    """Replaces the owners of a credential Secret, if it has not changed since it was read."""
+    """Replaces the owners of a credential Secret and records its namespace, if it is unchanged since it was read."""
 
     secret: SecretView
     claims: tuple[tuple[str, str], ...]
@@ -196,6 +196,7 @@ class NoteConfiguration(MemberAction):
     login: str
     revision_steps: int
     version: str
+    revision_floor: int = 0
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""

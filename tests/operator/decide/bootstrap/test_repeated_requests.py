@@ -117,14 +117,16 @@ def test_a_lost_status_does_not_stall_an_adopted_cluster_whose_restore_request_w
 
 @pytest.mark.parametrize("recorded", [True, False], ids=["claims of 0.10.0", "claims of 0.9.0"])
 def test_each_restore_of_the_same_backup_starts_above_the_revisions_on_the_claims(recorded):
-    world = running(manifest(""))
+    world = running(manifest("") if recorded else manifest("") | {"version": "0.9.0"})
     for steps in (1, 2, 3):
         raft = world.clusters[int(world.status["clusterID"], 16)]
         assert raft.revision >= steps * REVISION_STEP
         raft.revision += 1000
-        reapply(world, manifest(f"Supersede {world.status['clusterID']}"))
+        version = {"version": world.cluster["spec"]["version"]}
+        reapply(world, manifest(f"Supersede {world.status['clusterID']}") | version)
         for claim in () if recorded else world.of(CLAIMS):
             claim["metadata"]["annotations"].pop(constants.ANNOTATION_REVISION_STEPS, None)
+            claim["metadata"]["annotations"].pop(constants.ANNOTATION_REVISION_FLOOR, None)
         world.settle()
         assert world.clusters[int(world.status["clusterID"], 16)].revision > raft.revision
 
