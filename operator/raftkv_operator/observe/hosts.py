@@ -24,6 +24,8 @@ LOOKUP_DELAY: Final = timedelta(seconds=10)
 """How long a member must be unready before its host is read. Most unready members are only starting."""
 CACHE_TTL: Final = timedelta(seconds=5)
 """How long the result of a lookup is cached."""
+HIBERNATED_CACHE_TTL: Final = timedelta(minutes=2)
+"""How long the result is cached for a hibernated cluster, whose hosts are observed permanently."""
 CACHE_TTL_ON_ERROR: Final = timedelta(seconds=60)
 """How long a cached result is used while the API server returns errors, so that a brief outage does not discard
 evidence."""
@@ -41,13 +43,16 @@ class Hosts:
         self._kube = kube
         self._clock = clock
         self._cache: dict[tuple[str, str], tuple[Any, datetime]] = {}
+        self._ttl = CACHE_TTL
 
-    async def observe(self, observed: Observed, leave: Collection[str] = ()) -> Observed:
+    async def observe(self, observed: Observed, leave: Collection[str] = (), *, hibernates: bool = False) -> Observed:
         """Returns ``observed`` with ``hosts``, ``disk_hosts`` and ``buffer_hosts`` filled in.
 
         They cover the members that have been unready for ``LOOKUP_DELAY``, those that run on a host in ``leave``, and
         those whose restart would bypass the disruption budget. While any exist, the hosts in ``leave`` are read too.
+        If the cluster ``hibernates``, they also cover the members that have stopped.
         """
+        self._ttl = HIBERNATED_CACHE_TTL if hibernates and not observed.pods else CACHE_TTL
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
         buffer_hosts: dict[int, str] = {}
@@ -59,6 +64,7 @@ class Hosts:
             if observed.unready_for(e.number) >= LOOKUP_DELAY
             or e.number in to_leave
             or doubts_readiness
+            or (hibernates and e.number not in observed.pods)
             or _awaits_restart_despite_budget(observed, e.number)
         ]
         for number in late:
@@ -94,7 +100,7 @@ class Hosts:
         return await self._cached(("disk", claim.volume), self._disk_host)
 
     async def _cached(
-        self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], ttl: timedelta = CACHE_TTL
+        self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], ttl: timedelta | None = None
     ) -> V | None:
         """Returns the cached result for ``key`` if it is younger than ``ttl``, and otherwise calls ``read``.
 
@@ -104,7 +110,7 @@ class Hosts:
         value: V | None
         value, read_at = self._cache.get(key, (None, None))
         age = now - read_at if read_at is not None else None
-        if age is not None and timedelta(0) <= age < ttl:
+        if age is not None and timedelta(0) <= age < (ttl or self._ttl):
             return value
         try:
             value = await read(key[1])
