@@ -38,3 +38,18 @@ def test_changing_the_operator_version_during_scaling_restarts_no_member(tmp_pat
                 kept = before.keys() & trial.pods().keys()
                 assert len(kept) == min(size, len(before))
                 assert all(trial.pods()[pod] == before[pod] for pod in kept), f"{version} has restarted members"
+
+
+@pytest.mark.skipif(EXISTING is not None, reason="changes operators, which only a playground of its own lets")
+@pytest.mark.skipif(not is_known(PREVIOUS), reason="this clone's history lacks the previous release")
+def test_a_cluster_with_the_present_defaults_restarts_no_member_in_a_rollback_and_an_upgrade(tmp_path: Path) -> None:
+    with playground(tmp_path, "--no-operator") as kubectl, released_operator(kubectl, PRESENT) as operator:
+        trial = Trial(kubectl, "defaulted", replicas=1, logBuffer=DISK)
+        trial.create()
+        pods = trial.pods()
+        assert kubectl.get("pod", "defaulted-1-0")["status"]["qosClass"] == "Burstable"
+        for number, version in enumerate((PREVIOUS, PRESENT)):
+            operator.switch_to(version)
+            trial.patch({"nodeLossPolicy": {"replaceAfter": f"{number + 2}m"}})  # proves that this operator has acted
+            trial.wait(f"the operator of {version}", trial.matches_spec)
+            assert trial.pods() == pods, f"{version} has restarted a member"

@@ -20,7 +20,7 @@ from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 
 from tests.support.operator.member_config import member_config
-from tests.support.operator.world import World, settled
+from tests.support.operator.world import World, sample, settled
 
 
 def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
@@ -211,10 +211,10 @@ def compact_when_full(world: World) -> list[bool]:
     return [parse_arguments([], environment).auto_compaction_when_full for environment in environments]
 
 
-def test_when_full_restarts_the_members_only_if_it_is_true() -> None:
-    world = settled(3)
-    loop, before, spec = world.operator(), pods(world), world.cluster["spec"]
-    world.apply({**spec, "options": {"autoCompaction": {"whenFull": False}}})
+def test_with_a_retention_when_full_restarts_the_members_only_if_it_is_true() -> None:
+    world = World({**sample(3), "options": {"autoCompaction": {"retention": "1h"}}})
+    loop, before, spec = world.settle(), pods(world), world.cluster["spec"]
+    world.apply({**spec, "options": {"autoCompaction": {"retention": "1h", "whenFull": False}}})
     world.settle(loop)
     assert (pods(world), compact_when_full(world)) == (before, [False] * 3)
     world.alarms.add(("NOSPACE", 0))  # The runbook offers the field as a remedy for this alarm.
