@@ -232,18 +232,15 @@ def track_missing_since(spec: ClusterSpec, observed: Observed) -> dict[int, date
 def _was_leaderless(observed: Observed) -> bool:
     """Returns whether the cluster has a leader again after a leaderless period that restarts the replacement timers.
 
-    That is a period longer than an election, or a change of term that the operator did not observe.
+    That is a period longer than an election, or a change of term that the operator did not observe. An unchanged term
+    proves that the leader has stayed in office, and that only the operator's calls have failed.
     """
     conf = observed.configuration
-    if conf is None:
+    if conf is None or conf.term == observed.history.recorded_term:
         return False
-    if observed.history.missed_leader:
-        # The leader may have been lost at any time since the last observation, so count from when it was last seen.
-        return (
-            observed.history.leader_seen_at is None
-            or observed.now - observed.history.leader_seen_at > ELECTION_GRACE_PERIOD
-        )
-    return conf.term != observed.history.recorded_term
+    # The leader may have been lost at any time since the last observation, so count from when it was last seen.
+    seen_at = observed.history.leader_seen_at
+    return not observed.history.missed_leader or seen_at is None or observed.now - seen_at > ELECTION_GRACE_PERIOD
 
 
 def due(spec: ClusterSpec, observed: Observed, member: MemberView) -> ReplacementCause | None:

@@ -126,7 +126,8 @@ def test_a_running_member_gets_a_new_disk_only_if_its_disk_is_unsuitable(changes
     assert expected in cause.message if expected else cause is None
 
 
-MISSED_LEADER = {"history.leaderless_since": NOW}
+FAILED_CALLS = {"history.leaderless_since": NOW}
+MISSED_LEADER = FAILED_CALLS | {"configuration.term": 2}
 
 
 @cases(
@@ -145,6 +146,7 @@ MISSED_LEADER = {"history.leaderless_since": NOW}
         "after an election": (MISSED_LEADER | {"history.leader_seen_at": NOW}, {1: LONG_AGO}),
         "after an outage": (MISSED_LEADER | {"history.leader_seen_at": LONG_AGO}, {1: NOW}),
         "leader never seen": (MISSED_LEADER, {1: NOW}),
+        "slow operator": (FAILED_CALLS | {"history.leader_seen_at": LONG_AGO}, {1: LONG_AGO}),
         "unobserved term": ({"configuration.term": 2}, {1: NOW}),
     }
 )
