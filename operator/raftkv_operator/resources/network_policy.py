@@ -1,4 +1,4 @@
-"""The optional NetworkPolicy of a cluster (``spec.networkPolicy``). It restricts ingress to the members only."""
+"""The optional NetworkPolicy of a cluster (``spec.networkPolicy``). It covers ingress to members and helper pods."""
 
 from __future__ import annotations
 
@@ -45,14 +45,18 @@ def network_policy(owner: common.Owner, policy: NetworkPolicySpec, operator: Obj
     members_and_helpers = {
         "matchLabels": {constants.LABEL_MANAGED_BY: constants.MANAGED_BY, constants.LABEL_INSTANCE: names.cluster}
     }
-    own = [{"podSelector": members_and_helpers}, *([operator] if operator is not None else [])]
+    operators = [operator] if operator is not None else []
     ingress = [
         _rule(constants.PEER_PORT, [{"podSelector": members}]),
-        _rule(constants.CLIENT_PORT, [*own, *policy.clients]),
+        _rule(constants.CLIENT_PORT, [{"podSelector": members_and_helpers}, *operators, *policy.clients]),
     ]
     # Kubernetes reads an empty "from" as every source, so an empty list of sources must produce no rule.
     if policy.metrics is None or policy.metrics:
         ingress.append(_rule(constants.METRICS_PORT, policy.metrics or ()))
+    # An operator that no selector matches, for example on the host network, is listed among the clients.
+    operators += [source for source in policy.clients if operator is None or "ipBlock" in source]
+    if policy.metrics is None or policy.metrics or operators:
+        ingress.append(_rule(constants.HELPER_PORT, () if policy.metrics is None else (*operators, *policy.metrics)))
     return {
         "apiVersion": "networking.k8s.io/v1",
         "kind": "NetworkPolicy",
@@ -62,7 +66,7 @@ def network_policy(owner: common.Owner, policy: NetworkPolicySpec, operator: Obj
             "labels": common.labels(owner),
             "ownerReferences": [common.owner_reference(owner)],
         },
-        "spec": {"podSelector": members, "policyTypes": ["Ingress"], "ingress": ingress},
+        "spec": {"podSelector": members_and_helpers, "policyTypes": ["Ingress"], "ingress": ingress},
     }
 
 

@@ -7,17 +7,19 @@ import pytest
 import yaml
 from raftkv_operator.api.types import Names
 from raftkv_operator.compare.network_policy import policy_correction
-from raftkv_operator.observe.interfaces import NETWORK_POLICIES, PODS, KubeError
+from raftkv_operator.observe.interfaces import DEPLOYMENTS, NETWORK_POLICIES, PODS, KubeError
+from raftkv_operator.resources import follower
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
 
+from tests.support.operator.backup_world import BackupWorld
 from tests.support.operator.fakes import FakeKube
 from tests.support.operator.states import CLUSTER_ID, UID, cases, changed, outline
 from tests.support.operator.world import World, sample, settled
 
 OPERATOR = yaml.safe_load((Path(__file__).parents[4] / "deploy/operator.yaml").read_text())
 SHOP = {"podSelector": {"matchLabels": {"app": "shop"}}}
-CLIENT, PEER, METRICS = 2379, 2380, 2381
+CLIENT, PEER, METRICS, HELPER = 2379, 2380, 2381, 9180
 
 
 @pytest.fixture(autouse=True)
@@ -27,21 +29,23 @@ def deployed_operator(monkeypatch):
     monkeypatch.setenv(OPERATOR_PODS_VARIABLE, variables[OPERATOR_PODS_VARIABLE])
 
 
-def open_ports(world, labels, namespace="default"):
-    """The members' ports that a pod may connect to, by the rules of Kubernetes."""
+def open_ports(world, labels, namespace="default", ports=(CLIENT, PEER, METRICS)):
+    """Those of the ``ports`` that a pod may connect to, by the rules of Kubernetes."""
     (policy,) = world.of(NETWORK_POLICIES)
 
     def matches(selector, actual):
         return selector.get("matchLabels", {}).items() <= actual.items()
 
     def admits(peer):
+        if "ipBlock" in peer:
+            return peer == labels
         own = {"matchLabels": {"kubernetes.io/metadata.name": "default"}}
         in_namespace = matches(peer.get("namespaceSelector", own), {"kubernetes.io/metadata.name": namespace})
         return in_namespace and matches(peer.get("podSelector", {}), labels)
 
     assert all(matches(policy["spec"]["podSelector"], pod["metadata"]["labels"]) for pod in world.of(PODS))
     rules = [rule for rule in policy["spec"]["ingress"] if not rule.get("from") or any(map(admits, rule["from"]))]
-    return {port["port"] for rule in rules for port in rule["ports"]}
+    return {port["port"] for rule in rules for port in rule["ports"]} & set(ports)
 
 
 def with_policy(world, **policy):
@@ -60,6 +64,32 @@ def test_only_members_reach_the_peer_port_and_only_chosen_clients_the_client_por
         assert open_ports(world, labels, namespace) == {CLIENT, METRICS}
     for labels, namespace in (({}, "default"), (member, "other"), ({"app": "shop"}, "other"), (operator, "default")):
         assert open_ports(world, labels, namespace) == {METRICS}
+
+
+def test_the_operator_and_the_scrapers_reach_the_archiver_and_the_follower():
+    prometheus, host_network = {"app": "prometheus"}, {"ipBlock": {"cidr": "10.0.0.0/24"}}
+    world = with_policy(
+        settled(3), clients=[SHOP, host_network], metrics=[{"podSelector": {"matchLabels": prometheus}}]
+    )
+    selected = world.of(NETWORK_POLICIES)[0]["spec"]["podSelector"]["matchLabels"]
+    backups = BackupWorld()
+    backups.schedule(archive={})
+    backups.run(30)
+    (archiver,) = (one["spec"]["template"] for one in backups.of(DEPLOYMENTS).values())
+    assert selected.items() <= archiver["metadata"]["labels"].items() & follower.selector("demo").items()
+    assert archiver["spec"]["containers"][0]["ports"][0]["containerPort"] == follower.METRICS_PORT == HELPER
+    operator = OPERATOR["spec"]["template"]["metadata"]["labels"]
+    for source in ((operator, "raftkv-system"), (prometheus,), (host_network,)):
+        assert open_ports(world, *source, ports=[HELPER])
+    assert not open_ports(world, {"app": "shop"}, ports=[HELPER])
+    assert open_ports(with_policy(world, clients=[], metrics=[]), operator, "raftkv-system", [HELPER])
+    assert open_ports(with_policy(world, clients=[]), prometheus, "monitoring", [HELPER])
+
+
+def test_empty_metrics_open_no_helper_port_if_the_operator_pods_are_unknown(monkeypatch):
+    monkeypatch.delenv(OPERATOR_PODS_VARIABLE)
+    assert not open_ports(with_policy(settled(3), clients=[], metrics=[]), {}, ports=[HELPER])
+    assert open_ports(with_policy(settled(3), clients=[SHOP], metrics=[]), {"app": "shop"}, ports=[HELPER])
 
 
 def test_empty_client_and_metrics_allowlists_open_no_port_to_application_pods():
