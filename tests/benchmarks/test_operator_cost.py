@@ -9,7 +9,7 @@ import asyncio
 import math
 from pathlib import Path
 
-from raftkv_operator.observe.secret_reader import POLL_INTERVAL
+from raftkv_operator.observe.secret_poll import GENERATED_INTERVAL
 
 from benchmarks import operator_cost
 from benchmarks.operator_cost import Requests, Size, bench, edits, marginal, measure_idle, verdict
@@ -22,13 +22,13 @@ REQUESTS_AT_REST = 7
 """The limit for the whole idle operator, which allows one reconnect for each of kopf's watches."""
 REST_SECONDS = 25.0
 """Two resyncs of each cluster."""
-POLLED_SECRETS = 6
-"""A default cluster has four Secrets with certificates, and two with passwords. The operator may not watch Secrets."""
+POLLED_SECRETS = 8
+"""A default cluster's Secrets: four certificates, two passwords, a token and a key. None can be watched."""
 
 
 def _max_polls(seconds: float) -> int:
     """Returns the maximum number of requests with which the operator polls all Secrets in this time."""
-    return CLUSTERS * POLLED_SECRETS * math.ceil(seconds / POLL_INTERVAL.seconds)
+    return CLUSTERS * POLLED_SECRETS * math.ceil(seconds / GENERATED_INTERVAL.seconds)
 
 
 def test_the_operator_stays_within_its_api_request_budget_when_idle_and_per_cluster_edit(tmp_path: Path) -> None:
