@@ -167,7 +167,7 @@ def test_all_members_keep_running_while_a_host_may_be_draining(step):
     world.get(NODE_REQUESTS, "demo-2-node-request")["status"] = {"conditions": [unschedulable]}
     run(world, 2)
     assert len(world.of(PODS)) == 3 and world.condition("Stalled")["reason"] == "DiskVanishing"
-    assert f"must run on host {host}" in world.status["message"]
+    assert f"must run on host {host}" in world.status["message"] and world.condition("Available")["status"] == "True"
     if step == "uncordon":
         world.cordon(host, unschedulable=False)
     else:
