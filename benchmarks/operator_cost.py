@@ -29,7 +29,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftkv_operator.loop import POLL_SECONDS, REPAIR_POLLS
+from raftkv_operator.loop import REPAIR_POLLS, SECRET_POLL_SECONDS
 from raftkv_playground.client import ApiClient, Informer
 from raftkv_playground.objects import condition_true
 
@@ -57,7 +57,7 @@ FLAT: Final = 1.25
 """The maximum ratio of a cluster's cost among many clusters to its cost among few."""
 HOUR: Final = 3600.0
 FULL_READ_REQUESTS: Final = 20
-FULL_READ_SECONDS: Final = POLL_SECONDS * sum(REPAIR_POLLS) / 2
+FULL_READ_SECONDS: Final = SECRET_POLL_SECONDS * sum(REPAIR_POLLS) / 2
 """The mean interval between full reads of an idle cluster.
 
 A measurement is shorter, so these requests are calculated. `tests/operator/test_idle_requests.py`

@@ -47,7 +47,7 @@ class IdleCluster:
 
     def requests_per_hour(self) -> float:
         """Measures the time from one full read to the next."""
-        seconds = loop_module.POLL_SECONDS * min(loop_module.REPAIR_POLLS)
+        seconds = loop_module.SECRET_POLL_SECONDS * min(loop_module.REPAIR_POLLS)
         requests, writes = self.world.requests, self.world.side_effects
         self.run(seconds)
         assert self.world.side_effects == writes
