@@ -20,6 +20,7 @@ idempotent or conditional on the observed state (resourceVersion, UID, configura
 from __future__ import annotations
 
 import logging
+import math
 import os
 import random
 import time
@@ -54,6 +55,7 @@ from raftkv_operator.observe.interfaces import (
     Kube,
 )
 from raftkv_operator.observe.reader import Objects
+from raftkv_operator.observe.secret_poll import GENERATED_INTERVAL
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.subjects import (
     FailedActions,
@@ -66,9 +68,13 @@ log = logging.getLogger(__name__)
 
 RESYNC_SECONDS: Final = 10.0
 """Interval between passes on the cache while a cluster is in its desired state."""
-REPAIR_SECONDS: Final = 600.0
-"""Interval between full reads from the API server. They repair drift that no watch reported, such as a changed Secret
-or a lost event."""
+SECRET_POLL_SECONDS: Final = RESYNC_SECONDS * math.ceil(GENERATED_INTERVAL.total_seconds() / RESYNC_SECONDS)
+"""Interval at which those passes poll the generated Secrets."""
+REPAIR_POLLS: Final = (9, 11)
+"""Range of the number of polls between two full reads from the API server. A full read takes the place of a poll. It
+repairs drift that no watch reported, such as a manually changed role or a lost event."""
+POLICY_REPAIR_SECONDS: Final = 600.0
+"""Maximum interval between full reads for a cluster with a NetworkPolicy, which is not watched."""
 WAITING_REFRESH_SECONDS: Final = 5.0
 """Interval between full reads while the operator waits for a change that a watch should report."""
 REPLICA_REFRESH_SECONDS: Final = 15.0
@@ -186,7 +192,9 @@ class ClusterLoop:
         """Ends a full read that found no action, and schedules the next one."""
         self._log_decision(decision)
         self._settled = decision
-        keep = WAITING_REFRESH_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
+        keep = WAITING_REFRESH_SECONDS if _awaits(decision) else SECRET_POLL_SECONDS * random.randint(*REPAIR_POLLS)
+        if spec.network_policy is not None:
+            keep = min(keep, POLICY_REPAIR_SECONDS)
         if observed.following is not None and observed.following.needs_follower(spec.follow):
             keep = min(keep, PROGRESS_SECONDS if observed.following.is_switching else REPLICA_REFRESH_SECONDS)
         if self.observer.disks.active:

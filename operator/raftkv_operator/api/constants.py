@@ -124,6 +124,8 @@ PREPARE: Final = "prepare"
 CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
 METRICS_PORT: Final = 2381
+HELPER_PORT: Final = 9180
+"""The port on which an archiver and a follower serve their metrics and their status."""
 
 DATA_DIR: Final = "/var/lib/raftkv"
 LOG_BUFFER_DIR: Final = "/mnt/raftkv-ring"

@@ -15,6 +15,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.log_buffer import BufferState
+from raftkv_operator.decide import default_requests
 from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSet, RestartMember, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.disk_preparation import desired_preparation
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -47,6 +48,8 @@ def workloads(view: ClusterView) -> Iterator[Action | Stall]:
 
     A member is pinned to the host of its log buffer once it has one.
     """
+    if (drop := default_requests.drop_if_rejected(view)) is not None:
+        yield drop
     yielding, displaced_numbers = yielding_hosts(view), displaced_members(view)
     for member in view.present:
         step = _workload(

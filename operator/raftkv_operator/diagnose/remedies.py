@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterable
 from datetime import timedelta
 from typing import Final
@@ -22,6 +23,7 @@ RESTORE_BACKUP: Final = Remedy(
     "If no disk or retained volume can be brought back, restore from a backup",
     data_loss="All writes after the backup are lost",
 )
+_COMPUTE_QUOTA: Final = re.compile(r"\b(cpu|memory)=")
 _CLEANUP_TIME: Final = timedelta(minutes=5)
 """Time after a member's removal within which the operator deletes its pod, by force if necessary."""
 
@@ -135,6 +137,10 @@ def admit_pods(spec: ClusterSpec, observed: Observed) -> Remedy | None:
         patch = {"securityContext": dict.fromkeys(spec.security_context or ())}
         command = patch_spec(observed.namespace, observed.name, patch)
         return Remedy("AdmitPods", "Set securityContext: {} in the spec, so that OpenShift assigns the IDs", command)
+    if any("failed quota" in error and "must specify" in error for error in errors):
+        return Remedy("AdmitPods", "Set the requests and limits that the ResourceQuota requires in spec.resources")
+    if any("exceeded quota" in error and _COMPUTE_QUOTA.search(error) for error in errors):
+        return Remedy("AdmitPods", "Raise the ResourceQuota, or set smaller values in spec.resources")
     return Remedy("AdmitPods", "Correct the webhook, quota or policy that rejects the pod") if errors else None
 
 

@@ -13,6 +13,7 @@ from raftkv_operator.api.pods import EvictionBudget
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.admin_types import Integrity
+from raftkv_operator.observe.affinity import is_node_local
 from raftkv_operator.observe.deletion_protection import Protection
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.node_requests import NodeRequestView
@@ -98,6 +99,11 @@ class Placement:
     """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
     priority_class_missing: bool = False
     """Whether ``spec.scheduling.priorityClassName`` is known not to exist."""
+
+    def may_be_node_local(self, volume_name: str) -> bool:
+        """Returns whether a volume is tied to particular hosts, or has not been read."""
+        volume = self.persistent_volumes.get(volume_name)
+        return volume is None or is_node_local(volume)
 
 
 @dataclass(frozen=True, slots=True)

@@ -184,7 +184,9 @@ def _conditions(
     spec: ClusterSpec | None, observed: Observed, diagnosis: Diagnosis, text: str, degraded: Condition
 ) -> Iterable[Condition]:
     summary, quorum = diagnosis.summary, diagnosis.quorum
-    hibernated = spec is not None and spec.hibernates and not observed.irreplaceable_pods
+    identity = observed.cluster_identity
+    keeps_running = observed.irreplaceable_pods or (identity is not None and not identity.hibernated and observed.nodes)
+    hibernated = spec is not None and spec.hibernates and not keeps_running
     yield (
         Condition("Ready", "True", "AsWished", text)
         if summary.rest and not summary.errors and observed.resource.deleting_since is None

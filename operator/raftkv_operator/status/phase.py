@@ -26,7 +26,7 @@ def phase(
     hibernated = spec is not None and spec.hibernates
     if observed.resource.deleting_since is not None:
         return "Deleting"
-    if summary.kind == "Paused":
+    if spec is not None and spec.paused:
         return "Paused"
     if summary.stalled:
         return "Stalled"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -23,7 +22,6 @@ pytestmark = pytest.mark.slow
 Spec = dict[str, Any]
 GROUP = "/apis/raftkv.dev/v1alpha1/namespaces"
 EDITS = {"replace": ("replace",), "client-side": ("apply",), "server-side": ("apply", "--server-side")}
-_REMEDY = re.compile(r"Keep it, or (first )?set (\S+): (.+?)(?: wherever .*| in the same edit)?$")
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -65,27 +63,6 @@ class Editor:
         return {}
 
 
-def _with(spec: Spec, path: str, value: Any) -> Spec:
-    """Returns a copy of the spec with a value at a dotted path. `[]` selects a list's first entry."""
-    changed = parent = deepcopy(spec)
-    *parents, last = path.split(".")
-    for name in parents:
-        parent = parent[name.removesuffix("[]")][0] if name.endswith("[]") else parent.setdefault(name, {})
-    parent[last] = value
-    return changed
-
-
-def _remedied(case: Omission, message: str) -> Spec:
-    """Returns the spec that the message asks for."""
-    before, after = case.specs()
-    if case.field == "version":
-        assert message.endswith("Set it to the version in status.version")
-        return {**after, "version": before["version"]}
-    remedy = _REMEDY.search(message)
-    assert remedy, message
-    return _with(before if remedy[1] else after, remedy[2], yaml.safe_load(remedy[3]))
-
-
 @pytest.mark.parametrize("edit", EDITS)
 def test_an_omitted_protection_is_rejected_and_the_printed_remedy_is_accepted(
     api: ApiServer, tmp_path: Path, edit: str
@@ -94,7 +71,7 @@ def test_an_omitted_protection_is_rejected_and_the_printed_remedy_is_accepted(
     editor.create(REFUSED)
     messages = editor.write(REFUSED, (case.specs()[1] for case in REFUSED))
     assert [case for n, case in enumerate(REFUSED) if f" {case.field}{REFUSAL}" not in messages.get(n, "")] == []
-    assert editor.write(REFUSED, (_remedied(case, messages[n]) for n, case in enumerate(REFUSED))) == {}
+    assert editor.write(REFUSED, (case.remedied(messages[n]) for n, case in enumerate(REFUSED))) == {}
 
 
 @pytest.mark.parametrize("edit", EDITS)
@@ -114,10 +91,10 @@ def test_a_server_side_apply_of_an_empty_user_list_is_rejected_until_it_keeps_en
     editor = Editor(api, namespace, "server-side", tmp_path)
     editor.create([case])
     message = editor.write([case], [case.specs()[1]])[0]
-    assert f"auth{REFUSAL}" in message and message.endswith("auth.enabled: true")
-    assert editor.write([case], [_remedied(case, message)]) == {}
+    assert f"auth{REFUSAL}" in message
+    assert editor.write([case], [case.remedied(message)]) == {}
     auth = api.call("GET", f"{GROUP}/{namespace}/raftkvclusters/c0")[1]["spec"]["auth"]
-    assert auth["enabled"] and not auth.get("users")
+    assert auth["enabled"] and [entry["name"] for entry in auth.get("users", ())] == (["app"] if user == "app" else [])
 
 
 def test_naming_the_version_of_an_unpinned_cluster_is_checked_against_its_recorded_version(api: ApiServer) -> None:

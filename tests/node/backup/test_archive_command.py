@@ -229,6 +229,21 @@ def test_missing_or_malformed_credential_file_is_reported_by_path_without_its_co
         assert str(path) in str(caught.value) and "s3cr3t" not in str(caught.value)
 
 
+def test_a_full_cluster_that_compacts_while_the_archiver_is_down_leaves_no_gap(tmp_path, capsys):
+    place, quota_bytes = str(tmp_path / "archive"), 4 << 20
+    with cluster(tmp_path, 1, "disk", (f"--quota-backend-bytes={quota_bytes}", FLAG)) as made:
+        (member,) = made.members
+        with archiver(place, member) as status:
+            wait_until("a snapshot", lambda: status()["revision"])
+        first, *_, newest = overwrite(Client(member), 2 * quota_bytes)
+        assert member.metric("etcd_debugging_mvcc_compact_revision") > first
+        with archiver(place, member) as status:
+            wait_until("the writes", lambda: status()["revision"] == newest)
+    capsys.readouterr()
+    assert verify_main([place, "--json", f"--to-revision={first}"]) == 0
+    assert json.loads(capsys.readouterr().out)["revision"] == first
+
+
 def test_the_archive_restores_a_time_whose_history_a_full_cluster_has_compacted(tmp_path, capsys):
     place, quota_bytes = str(tmp_path / "archive"), 4 << 20
     with cluster(tmp_path, 1, "disk", (f"--quota-backend-bytes={quota_bytes}", FLAG)) as made:

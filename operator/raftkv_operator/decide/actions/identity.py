@@ -32,6 +32,7 @@ Step = Literal[
     "ForgetMember",
     "Hibernate",
     "Wake",
+    "DropDefaultRequests",
 ]
 
 
