@@ -164,6 +164,7 @@ def test_a_plan_conflicts_with_other_data_at_the_same_revision_of_a_second_resto
                 f"--data-dir={member.data_dir}",
                 f"--name={member.name}",
                 f"--initial-advertise-peer-urls={member.peer_url}",
+                "--bump-revision=1000",  # Only a stated bump repeats revisions.
             )
             assert cli.main(["snapshot", "restore", f"{tmp_path}/a.db", *flags]) == 0
             member.start()
