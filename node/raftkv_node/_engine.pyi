@@ -428,6 +428,20 @@ class Engine:
         An HTTP/2 client receives a graceful GOAWAY before any later response, so it retries on a new connection.
         """
 
+    def limit_client_memory(self, connection_bytes: int, send_buffer_bytes: int) -> None:
+        """Sets the memory for idle client connections, and for output that clients have not received. 0 is no limit.
+
+        A TLS connection counts 48 KiB, and a plaintext connection 12 KiB. Above `connection_bytes`, new connections are
+        closed immediately, except on peer and monitoring listeners. A few are first served for 2.5 seconds, in which
+        `keep_callers` can exempt them. Above `send_buffer_bytes`, the connections that have stalled longest are reset.
+        """
+
+    def connection_memory_bytes(self) -> int:
+        """Returns the memory that the open client connections count."""
+
+    def keep_callers(self, call_ids: Sequence[int]) -> None:
+        """Keeps the connections of these open calls, even if they were accepted above the limit on their memory."""
+
     def drain_clients(self) -> None:
         """Like `drain_callers`, for all established HTTP/2 connections. New connections are still accepted."""
 

@@ -49,6 +49,7 @@ class Progress:
         "mark_index",
         "mark_tick",
         "match",
+        "memory_full",
         "next",
         "pending_snapshot",
         "probe_sent",
@@ -79,6 +80,8 @@ class Progress:
         """Whether the member's storage is stalled. That is assumed until its first heartbeat response."""
         self.volume_full = False
         """Whether the member has reported that it has no room for more data."""
+        self.memory_full = False
+        """Whether the last heartbeat response reported that the member's memory is full."""
         self.cannot_append = False
         """Whether the member has reported that it accepts no entries."""
         self.sent_index = self.sent_term = 0

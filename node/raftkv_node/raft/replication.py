@@ -22,6 +22,7 @@ from .types import LEADER, Entry, EntryType, ProposalRef
 _STALLED: Final = 1
 _VOLUME_FULL: Final = 2
 _CANNOT_APPEND: Final = 4
+_MEMORY_FULL: Final = 8
 
 
 class Replication(Core):
@@ -284,6 +285,7 @@ class Replication(Core):
         self._record_response(message)
         progress.storage_stalled = bool(message.reason & _STALLED)
         progress.volume_full = bool(message.reason & _VOLUME_FULL)
+        progress.memory_full = bool(message.reason & _MEMORY_FULL)
         progress.cannot_append = bool(message.reason & _CANNOT_APPEND)
         progress.acked_sequence = max(progress.acked_sequence, message.sequence)
         progress.note_caught_up(self._log.last_index, self._tick)
@@ -435,7 +437,7 @@ class Replication(Core):
         self.commits_stalled = bool(message.reason & _STALLED)
         kind, stalled = MessageType.HEARTBEAT_RESPONSE, self.storage_stalled
         reason = (_STALLED if stalled else 0) | (_VOLUME_FULL if self.volume_full else 0)
-        reason |= _CANNOT_APPEND if self.cannot_append else 0
+        reason |= (_CANNOT_APPEND if self.cannot_append else 0) | (_MEMORY_FULL if self.memory_full else 0)
         if stalled and self._messages and self._messages[-1].type == kind:
             self._messages.pop()  # The caller may take no output during a stall, and this response replaces that one.
         self._send(Message(kind, self.id, message.sender, self.term, sequence=message.sequence, reason=reason))

@@ -30,6 +30,7 @@ from raftkv_node.store.backend.schema import (
     REVISION_KEY,
     REVISIONS,
 )
+from raftkv_node.store.mvcc import index_memory
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.util.threads import run_at_low_priority
 
@@ -39,6 +40,8 @@ from .errors import StoreCorrupt
 LARGE_BYTES = 64 << 20
 """A backend of at least this size is loaded at low priority at startup. The scan uses a CPU for a long time, and
 members that are serving on the same host take precedence."""
+CHECKED_RECORDS = 256
+"""Number of records after which the size of a limited index is checked again."""
 _INDEX_BYTES = 8
 """The size of the log index that precedes a stored configuration."""
 
@@ -79,15 +82,15 @@ def read_last_commit(directory: Path) -> LastCommit | None:
         return None
 
 
-def recover(backend: Backend, mvcc: Mvcc) -> Recovered:
-    """Loads the backend into an empty `mvcc`. Raises `StoreCorrupt` if the data is inconsistent."""
+def recover(backend: Backend, mvcc: Mvcc, max_index_bytes: int | None = None) -> Recovered:
+    """Loads the backend into an empty `mvcc`. Raises `StoreCorrupt` if the data is inconsistent, or `IndexTooLarge`."""
     try:
-        return _recover(backend, mvcc)
+        return _recover(backend, mvcc, max_index_bytes)
     except lmdb.Error as error:
         raise read_error(backend.path, error) from error
 
 
-def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
+def _recover(backend: Backend, mvcc: Mvcc, max_index_bytes: int | None) -> Recovered:
     found = Recovered()
     try:
         meta = backend.contents.load_meta()
@@ -106,6 +109,8 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         mvcc.quotas.restore(meta.get(QUOTAS_KEY, b""))
         for key, value in backend.contents.load_leases():
             mvcc.leases.restore(signed(LEASE_ID.unpack(key)[0]), *LEASE.unpack(value))
+            if max_index_bytes is not None and not len(mvcc.leases) % CHECKED_RECORDS:
+                _require_fit(mvcc, 0, max_index_bytes)
         for key, value in backend.contents.load_accounts():
             mvcc.accounts.restore(key, value)
     except (struct.error, ValueError, DecodeError) as error:
@@ -113,7 +118,7 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     gc_was_enabled = gc.isenabled()
     gc.disable()  # Loading may create a million entries, and none of them is garbage.
     try:
-        load = partial(_load_records, backend, mvcc, found.following)
+        load = partial(_load_records, backend, mvcc, found.following, max_index_bytes)
         # Lower the priority only at startup. Later, a low-priority thread could hold the GIL and stall the event loop.
         at_start = threading.current_thread() is threading.main_thread()
         newest = (
@@ -129,7 +134,14 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     return found
 
 
-def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
+def _require_fit(mvcc: Mvcc, unattached_keys: int, max_bytes: int) -> None:
+    """Raises `IndexTooLarge` if the state loaded so far is too large. `unattached_keys` have yet to join a lease."""
+    memory = index_memory.estimate(mvcc)
+    if memory.used_bytes + memory.reserve_bytes + unattached_keys * index_memory.ATTACHED_KEY_BYTES > max_bytes:
+        raise index_memory.IndexTooLarge
+
+
+def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState, max_index_bytes: int | None) -> int:
     """Rebuilds the index in one scan of the backend. Returns the highest main revision found, or 0."""
     first_staged = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
     index, restore, leases = mvcc.index, mvcc.restore, mvcc.leases
@@ -137,7 +149,9 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     rid = b""
     try:
         with backend.contents.all_records() as records:
-            for rid, data in records:
+            for number, (rid, data) in enumerate(records):
+                if max_index_bytes is not None and not number % CHECKED_RECORDS:
+                    _require_fit(mvcc, len(lease_of), max_index_bytes)
                 if rid >= first_staged:
                     following.staged.append((rid, data))
                     continue

@@ -35,6 +35,7 @@ from raftkv_node.store.errors import (
     StoreUnusable,
 )
 from raftkv_node.store.lease.state import Leases
+from raftkv_node.store.mvcc import index_memory
 from raftkv_node.store.mvcc.cached_reader import CachedReader
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS, PendingCompaction
 from raftkv_node.store.mvcc.cursor import read_range
@@ -83,6 +84,7 @@ class Store(StateMachine):
         start_thread: bool = True,
         listed: MonitoredPrefixes | None = None,
         estimates_history: bool = False,
+        max_index_bytes: int | None = None,
     ) -> Store:
         """Opens or creates the store in the directory `path` and rebuilds its index.
 
@@ -92,7 +94,7 @@ class Store(StateMachine):
         `history_size` stays 0 unless `estimates_history` is set.
 
         Raises `StoreError` if the store cannot be used: `StoreUnusable` if the cause can be fixed, and `StoreCorrupt`
-        if its files are inconsistent.
+        if its files are inconsistent. Raises `IndexTooLarge` as soon as the index exceeds `max_index_bytes`.
         """
         directory = Path(path)
         try:
@@ -114,7 +116,7 @@ class Store(StateMachine):
             store = cls(backend, value_cache_bytes, buffer_limit_bytes)
             store.listed = listed
             store.history_size.is_enabled = estimates_history
-            store._recover()
+            store._recover(max_index_bytes)
         except BaseException:
             backend.env.close()
             raise
@@ -165,8 +167,8 @@ class Store(StateMachine):
             self.backend.start()
         return old
 
-    def _recover(self) -> None:
-        found = recover(self.backend, self.mvcc)
+    def _recover(self, max_index_bytes: int | None) -> None:
+        found = recover(self.backend, self.mvcc, max_index_bytes)
         self.applied_index, self.applied_term = found.applied_index, found.applied_term
         self.configuration, self.configuration_index = found.configuration, found.configuration_index
         self.members, self.alarms = found.members, found.alarms
@@ -220,6 +222,11 @@ class Store(StateMachine):
     def history_size(self) -> HistorySize:
         """The estimated size of the history that is not compacted yet."""
         return self.mvcc.index.history_size
+
+    @property
+    def index_bytes(self) -> int:
+        """The estimated memory of the index and the leases. Any thread may read it."""
+        return index_memory.estimate(self.mvcc).used_bytes
 
     @property
     def keys_total(self) -> int:

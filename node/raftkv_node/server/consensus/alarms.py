@@ -41,6 +41,7 @@ class ClusterAlarms:
         self._logger = logger
         self._logged: AlarmSet = frozenset()
         self._disconnected_since: dict[int, float] = {}
+        self._proposed: list[bytes] = []
         self._retry_at = 0.0
 
     @property
@@ -70,11 +71,11 @@ class ClusterAlarms:
                 self._quota.disarmed()
             self._log_changes(raised)
         disconnected = self._disconnected(now, connected) if is_leader else ()
-        if now < self._retry_at:
-            return
-        requests = [member_id.SerializeToString() for member_id in self._due_requests(disconnected)]
-        if requests:
-            self._retry_at = now + RETRY_SECONDS
+        requests = [request.SerializeToString() for request in self._due_requests(disconnected)]
+        # Writes could exceed the memory limit if an alarm that was just cleared had to wait.
+        is_urgent = self._quota.memory_full and requests != self._proposed
+        if requests and (is_urgent or now >= self._retry_at):
+            self._proposed, self._retry_at = requests, now + RETRY_SECONDS
             self._writes.accept(commands.AUTOMATIC_ALARM, [NO_CALL] * len(requests), requests, now)
 
     def _log_changes(self, raised: AlarmSet) -> None:

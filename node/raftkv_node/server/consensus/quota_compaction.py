@@ -35,6 +35,12 @@ RETRY_SECONDS: Final = 2.0
 LIVE_KEYS_REMEDY: Final = "delete keys, run etcdctl defrag, or raise --quota-backend-bytes"
 
 
+def could_admit_writes(store: Store) -> bool:
+    """Returns whether nothing but a lack of space keeps clients from writing."""
+    has_manual_alarm = not all(store.alarms.raised.values())
+    return not (store.follows or has_manual_alarm or store.alarms.is_active(rpc_pb2.CORRUPT))
+
+
 class QuotaCompaction:
     """Decides when this member proposes a compaction to stay within its quota. Runs on the event loop thread."""
 
@@ -69,7 +75,7 @@ class QuotaCompaction:
         if is_changing or not is_over_quota:
             self._leader_first_until = now + LEADER_FIRST_SECONDS
         is_own_turn = is_leader or (has_leader and now >= self._leader_first_until)
-        if is_changing or not is_own_turn or now < self._retry_at or not self._could_admit_writes():
+        if is_changing or not is_own_turn or now < self._retry_at or not could_admit_writes(store):
             return 0
         if not (self._frees_missing_space() if is_over_quota else self._is_worth_compacting_early()):
             return 0
@@ -78,12 +84,6 @@ class QuotaCompaction:
             self._proposed = min(revision, store.revision)
         self._retry_at = now + RETRY_SECONDS
         return self._proposed
-
-    def _could_admit_writes(self) -> bool:
-        """Returns whether nothing but a lack of space keeps clients from writing."""
-        alarms = self._store.alarms
-        has_manual_alarm = not all(alarms.raised.values())
-        return not (self._store.follows or has_manual_alarm or alarms.is_active(rpc_pb2.CORRUPT))
 
     def _is_worth_compacting_early(self) -> bool:
         is_nearly_full = self._bytes_above(START_PERCENT) >= 0

@@ -28,6 +28,7 @@ from raftkv_node.server.runtime.garbage_collection import GarbageCollection
 from raftkv_node.server.runtime.heap import HeapTrimmer
 from raftkv_node.server.runtime.huge_pages import HugePages
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.snapshots.receiver import RestartToInstall
 from raftkv_node.store.errors import StoreError
 
 SWITCH_SECONDS = 0.0005
@@ -61,6 +62,10 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
             hand_over(node.member, node.engine, shutdown_step_seconds(node.config, TRANSFER_SECONDS))
         except (OSError, LogError) as failure:
             return exit_after(failure, logger)
+        restart_process(lambda: node.stopping)
+        return exit_now(EXIT_FAILED)
+    except RestartToInstall:
+        logger.warn("restarting to install a snapshot, because two indexes do not fit in the memory limit")
         restart_process(lambda: node.stopping)
         return exit_now(EXIT_FAILED)
     except LostLogError as error:

@@ -18,6 +18,7 @@ from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.volume import BALLAST_FILE
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.raft.raft import Raft
+from raftkv_node.server.consensus.memory_alarm import MIN_INDEX_SHARE
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir import etcd_guard, newer_data
 from raftkv_node.server.datadir import identity as identities
@@ -28,7 +29,7 @@ from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.memory_limit import MemoryBudget
+from raftkv_node.server.runtime.memory_limit import WARNING_SHARE, MemoryBudget, resident_bytes
 from raftkv_node.server.snapshots.receiver import FAULTS, Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import STALL_SECONDS, SnapshotSender
@@ -38,6 +39,7 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.lease.missing import MAX_NAMED_KEYS
+from raftkv_node.store.mvcc.index_memory import IndexTooLarge
 from raftkv_node.store.store import Store
 from raftkv_node.util.key_text import key_text
 
@@ -45,6 +47,8 @@ SEGMENT_BYTES: Final = 64 << 20
 """Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
 SILENT_TICKS: Final = 3
 """Heartbeat intervals without a message after which a voter counts as silent."""
+INDEX_BYTES_PER_SECOND: Final = 4 << 20
+"""A low rate at which an index is loaded. A member that restarts to install a snapshot is silent meanwhile."""
 MIN_FREE_BYTES: Final = 1 << 30
 """Free disk space below which the log for the receiver of a snapshot no longer scales with the database."""
 
@@ -59,7 +63,7 @@ class MemberStorage:
         self._data_dir = config.data_dir
         self._quota_bytes = config.quota_backend_bytes
         self._estimates_history = config.auto_compaction_when_full
-        self._memory = MemoryBudget.for_limit(config.memory_limit)
+        self.memory = MemoryBudget.for_limit(config.memory_limit)
         self._identity = identity
         self._environment = environment
         self._files = environment.files
@@ -79,6 +83,8 @@ class MemberStorage:
         self._data_volume = self.volumes[0] if self.volumes else None
         self.volatile = log.medium == Medium.MEMORY
         """Whether the log buffer is in volatile memory by choice."""
+        self.mapped_log_bytes = config.adr_size if log.medium in (Medium.MEMORY, Medium.FILE) else 0
+        """The size of a log buffer that may be on tmpfs, and then counts against the memory limit."""
         self.recovered: Recovered = recovered
         if resolve_snapshot_install(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
@@ -94,17 +100,18 @@ class MemberStorage:
                 remedy="delete each key, or put it again",
             )
 
-    def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
+    def _open_store(self, directory: Path, start_thread: bool = True, max_index_bytes: int | None = None) -> Store:
         store = self._environment.open_store(
             directory,
             cluster_id=self._identity.cluster_id,
             member_id=self._identity.member_id,
             quota_backend_bytes=self._quota_bytes,
-            value_cache_bytes=self._memory.value_cache_bytes,
-            buffer_limit_bytes=self._memory.backend_buffer_bytes,
+            value_cache_bytes=self.memory.value_cache_bytes,
+            buffer_limit_bytes=self.memory.backend_buffer_bytes,
             start_thread=start_thread,
             listed=self._prefix_metrics,
             estimates_history=self._estimates_history,
+            max_index_bytes=max_index_bytes,
         )
         store.backend.reservation.volume = self._data_volume
         return store
@@ -141,16 +148,26 @@ class MemberStorage:
         try:
             directory = install.complete(self._files, self._data_dir)
             self._metrics.snapshots.sync_seconds.add(self._environment.clock() - started)
-            return Prepared(snapshot, self._open_store(directory, start_thread=False))
+            return Prepared(snapshot, self._open_store(directory, False, self._second_index_bytes()))
+        except IndexTooLarge:
+            return Prepared(snapshot, None)
         except FAULTS:
             # The log has no marker for this snapshot, and the next transfer needs its space.
             with suppress(OSError):
                 install.discard(self._files, self._data_dir)
             raise
 
-    def discard(self, store: Store) -> None:
+    def _second_index_bytes(self) -> int | None:
+        """Returns the memory for a snapshot's index, or None if a restart would not provide more."""
+        limit_bytes = self.memory.limit_bytes
+        if not limit_bytes or self.store.index_bytes <= MIN_INDEX_SHARE * limit_bytes:
+            return None
+        return int(WARNING_SHARE * limit_bytes) - resident_bytes()
+
+    def discard(self, store: Store | None) -> None:
         """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""
-        store.close(commit=False)
+        if store is not None:
+            store.close(commit=False)
         install.discard(self._files, self._data_dir)
 
     def swap_directories(self) -> None:
@@ -189,7 +206,8 @@ class LogRetention:
         finished = [peer for peer in self._needed if peer not in needed]
         if finished:
             members = self._replica.raft.status().members
-            stall_ticks = STALL_SECONDS * 1000 / self._config.heartbeat_interval
+            load_seconds = self._store.index_bytes // INDEX_BYTES_PER_SECOND
+            stall_ticks = (STALL_SECONDS + load_seconds) * 1000 / self._config.heartbeat_interval
             for peer in finished:
                 status = members.get(peer)
                 if status is None or status.answered_ticks_ago is None or status.answered_ticks_ago > stall_ticks:

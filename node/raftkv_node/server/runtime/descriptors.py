@@ -82,13 +82,16 @@ class Connections(Protocol):
 
 
 class ConnectionLimitLog:
-    """Logs once when clients start to be rejected for lack of descriptors, and once when that is over."""
+    """Logs once when clients start to be rejected for lack of descriptors or memory, and once when that is over."""
 
     def __init__(self, connections: Connections, logger: Logger) -> None:
         self._connections = connections
         self._logger = logger
         self._next_check = 0.0
         self._rejected = 0
+        self._rejected_for_memory = 0
+        self._stalled_resets = 0
+        self._next_reset_log_at = 0.0
         self._rejected_before_shortage = 0
         self._last_rejection_at: float | None = None
 
@@ -98,15 +101,12 @@ class ConnectionLimitLog:
             return
         self._next_check = now + CHECK_INTERVAL_SECONDS
         stats = self._connections.stats()
+        self._log_resets(stats.get("stalled_connections_reset", 0), now)
         if stats["connections_rejected"] != self._rejected:
             if self._last_rejection_at is None:
                 self._rejected_before_shortage = self._rejected
-                self._logger.warn(
-                    "rejecting new client connections: too few file descriptors",
-                    connections=stats["connections"],
-                    open_files_allowed=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-                    advice="raise the open file limit (ulimit -n, LimitNOFILE), or spread clients over members",
-                )
+                self._log_shortage(stats)
+            self._rejected_for_memory = stats.get("connections_rejected_for_memory", 0)
             self._rejected = stats["connections_rejected"]
             self._last_rejection_at = now
         elif (
@@ -118,3 +118,28 @@ class ConnectionLimitLog:
             self._logger.info(
                 "accepting new client connections again", turned_away=self._rejected - self._rejected_before_shortage
             )
+
+    def _log_shortage(self, stats: dict[str, int]) -> None:
+        if stats.get("connections_rejected_for_memory", 0) != self._rejected_for_memory:
+            self._logger.warn(
+                "rejecting new client connections: too little memory",
+                connections=stats["connections"],
+                allowed_bytes=stats["max_connection_memory_bytes"],
+                advice="raise the memory limit, or find the client that does not close its connections",
+            )
+        else:
+            self._logger.warn(
+                "rejecting new client connections: too few file descriptors",
+                connections=stats["connections"],
+                open_files_allowed=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+                advice="raise the open file limit (ulimit -n, LimitNOFILE), or spread clients over members",
+            )
+
+    def _log_resets(self, total: int, now: float) -> None:
+        if total != self._stalled_resets and now >= self._next_reset_log_at:
+            self._logger.warn(
+                "reset client connections whose unread responses exceed the memory limit",
+                connections=total - self._stalled_resets,
+                advice="find the clients that have stopped reading, or raise the memory limit",
+            )
+            self._stalled_resets, self._next_reset_log_at = total, now + QUIET_SECONDS

@@ -35,6 +35,13 @@ def keep_free_blocks(kept_bytes: int = KEPT_FREE_BYTES) -> None:
         library.mallopt(_M_TRIM_THRESHOLD, kept_bytes)
 
 
+def release_free_memory() -> None:
+    """Returns the free pages of all heaps to the system. That takes milliseconds."""
+    library = _glibc()
+    if library is not None:
+        library.malloc_trim(0)
+
+
 class HeapTrimmer:
     """Returns free memory to the system once after each busy period.
 
@@ -42,15 +49,14 @@ class HeapTrimmer:
     """
 
     def __init__(self, now: float) -> None:
-        self._library = _glibc()
         self._checked_at, self._cpu_seconds = now, process_time()
         self._was_busy = True
 
     def tick(self, now: float) -> None:
         """Trims the heap if the process has become idle. Called between turns."""
-        if now - self._checked_at < CHECK_INTERVAL_SECONDS or self._library is None:
+        if now - self._checked_at < CHECK_INTERVAL_SECONDS:
             return
         busy = process_time() - self._cpu_seconds > BUSY_CPUS * (now - self._checked_at)
         if self._was_busy and not busy:
-            self._library.malloc_trim(0)
+            release_free_memory()
         self._was_busy, self._checked_at, self._cpu_seconds = busy, now, process_time()

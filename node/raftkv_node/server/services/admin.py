@@ -41,7 +41,7 @@ from raftkv_node.server.membership.preference import MAX_ZONE_CHARACTERS, Leader
 from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.server.runtime.conditions import Condition
 from raftkv_node.server.runtime.faults import guarded
 from raftkv_node.server.runtime.log import Logger
@@ -129,6 +129,8 @@ class AdminService(UnaryService):
         else:
             allowed = not self.token.is_set
         if allowed:
+            if self._host.config.memory_limit and isinstance(call, ClientCall):
+                self._host.engine.keep_callers([call.call_id])  # The operator gets in above the connection limit.
             self.dispatch(call, message, now)
         elif reason := self.token.read_error:
             text = f"{NO_TOKEN.message}, but this member cannot read that file: {reason}; make it readable"
@@ -163,6 +165,7 @@ class AdminService(UnaryService):
             response.durability = str(member.log.level)
             response.medium = str(member.log.medium)
             response.alarms.extend(f"{name}: {text}" for name, text in sorted(member.log.alarms().items()))
+            response.memory_full = member.quota.memory_full
             if member.quota.exceeded:
                 response.alarms.append(f"{ALARM_NO_SPACE}: {member.quota.reason()}")
             response.alarms.extend(

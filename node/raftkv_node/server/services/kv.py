@@ -27,6 +27,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.faults import contain
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.damage_gate import without_damaged_values
+from raftkv_node.server.services.large_deletions import DELETION_EXCEEDS_MEMORY, MAX_UNCHECKED_COST, exceeds_memory
 from raftkv_node.server.services.reads import Read, ReadService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
@@ -129,6 +130,8 @@ class KVService:
         if self._member.store.backend.damage is not None:
             admitted = without_damaged_values(kind, admitted, self._member.store.mvcc)
         self._answers.errors(admitted.errors)
+        if extra_costs and self._member.memory.limit_bytes and max(extra_costs.values()) > MAX_UNCHECKED_COST:
+            admitted = self._within_memory(kind, admitted, extra_costs)
         if self._member.overloaded:
             self._scheduler.clients.count_rejected(user, FAIR_SHARE, len(admitted.call_ids))
             self._answers.errors([(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
@@ -148,6 +151,19 @@ class KVService:
             self._scheduler.writes.accept(
                 kind, admitted.call_ids, admitted.payloads, size_bytes, now, caller, user, extra_costs
             )
+
+    def _within_memory(self, kind: int, admitted: Admitted, costs: dict[int, int]) -> Admitted:
+        """Fails the deletions that do not fit in the memory limit, and returns the other writes."""
+        store, memory, kept = self._member.store, self._member.memory_alarm, Admitted([], [], [])
+        kept.has_copies = admitted.has_copies
+        for at, call_id in enumerate(admitted.call_ids):
+            payload = admitted.payloads[at]
+            if costs.get(call_id, 0) > MAX_UNCHECKED_COST and exceeds_memory(store, memory, kind, payload):
+                self._answers.errors([(call_id, DELETION_EXCEEDS_MEMORY)])
+            else:
+                kept.call_ids.append(call_id)
+                kept.payloads.append(payload)
+        return kept
 
     def _costs(self, admitted: Admitted, cost_of: Callable[[Store, bytes], int]) -> dict[int, int]:
         store = self._member.store

@@ -6,6 +6,9 @@ Then, on the event loop thread, the Raft core replaces its log (`Raft.restore`) 
 log. When the marker is durable, the store switches to the new backend in one step. The acknowledgement is not sent
 before the marker is durable. `store.install` describes the order of the steps on disk.
 
+If both indexes do not fit in the memory limit, the snapshot is not opened. The process restarts once the marker is
+durable, and finishes the installation as it would after a crash (D34).
+
 Only one snapshot is received at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
 transfer are ignored.
 """
@@ -57,15 +60,20 @@ class SnapshotStorage(Protocol):
     def complete(self, sink: SnapshotSink) -> Prepared:
         """Makes a fully received snapshot durable under its final name, and opens it as a store."""
 
-    def discard(self, store: Store) -> None:
-        """Closes and deletes a store that `complete` opened but that is not needed."""
+    def discard(self, store: Store | None) -> None:
+        """Closes and deletes a snapshot that `complete` prepared but that is not needed."""
+
+
+class RestartToInstall(Exception):
+    """A snapshot has replaced the log, and only a new process has the memory to load it."""
 
 
 class Prepared(NamedTuple):
-    """A snapshot that is durable and has been opened as a store."""
+    """A snapshot that is durable."""
 
     snapshot: Snapshot
-    store: Store
+    store: Store | None
+    """The opened snapshot, or None if its index does not fit in memory beside the current one."""
 
 
 class IncomingTransfer:
@@ -351,7 +359,7 @@ class SnapshotReceiver:
         """Records that the store has switched to the snapshot, and runs `swap` on a worker to update the
         directories."""
         prepared, self.prepared = self.prepared, None
-        assert prepared is not None
+        assert prepared is not None and prepared.store is not None
         self._metrics.snapshots.installing = 0
         self._metrics.snapshots.install_seconds.add(now - self._started_at)
         self._logger.info(

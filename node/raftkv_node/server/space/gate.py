@@ -153,26 +153,33 @@ def _data_bytes(payloads: list[bytes]) -> int:
 
 def tombstone_bytes(store: Store, kind: int, payload: bytes) -> int:
     """Estimates the space that the backend reserves for the deletions in a valid command."""
+    keys, key_bytes = deleted_keys(store, kind, payload)
+    return stored_bytes(key_bytes, keys) if keys else 0
+
+
+def deleted_keys(store: Store, kind: int, payload: bytes, only_ranges: bool = False) -> tuple[int, int]:
+    """Estimates the number and the total length of the keys that a valid command deletes."""
     if kind == commands.DELETE_RANGE:
         deletions = [rpc_pb2.DeleteRangeRequest.FromString(payload)]
     elif kind == commands.TXN:
-        deletions = _deletions(rpc_pb2.TxnRequest.FromString(payload))
+        deletions = _deletions(rpc_pb2.TxnRequest.FromString(payload), only_ranges)
     else:
-        return 0
-    size_bytes, live = 0, store.mvcc.index.live
+        return 0, 0
+    total_keys, key_bytes, live = 0, 0, store.mvcc.index.live
     for deletion in deletions:
         end = interval_end(deletion.range_end, deletion.key)
         with store.mvcc.lock:
             keys, sample = live.count(deletion.key, end), live.slice(deletion.key, end, SAMPLED_KEYS)
-        size_bytes += stored_bytes(keys * max(map(len, sample), default=0), keys)
-    return size_bytes
+        total_keys += keys
+        key_bytes += keys * max(map(len, sample), default=0)
+    return total_keys, key_bytes
 
 
-def _deletions(request: rpc_pb2.TxnRequest) -> list[rpc_pb2.DeleteRangeRequest]:
+def _deletions(request: rpc_pb2.TxnRequest, only_ranges: bool) -> list[rpc_pb2.DeleteRangeRequest]:
     found, transactions = [], [request]
     for transaction in transactions:
         for operation in (*transaction.success, *transaction.failure):
-            if operation.HasField("request_delete_range"):
+            if operation.request_delete_range.range_end if only_ranges else operation.HasField("request_delete_range"):
                 found.append(operation.request_delete_range)
             elif operation.HasField("request_txn"):
                 transactions.append(operation.request_txn)

@@ -3,6 +3,7 @@
 | module | responsibility |
 | --- | --- |
 | `configuration` | draws the faults, the features and each member's settings from a seed |
+| `memory_pressure` | lets the index fill the memory limit, and checks the alarm |
 | `scale` | divides all byte limits, replaces the clocks, and measures memory |
 | `engine`, `node` | run the production event loop without sockets or threads |
 | `calls`, `load` | the clients |

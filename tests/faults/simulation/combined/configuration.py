@@ -83,6 +83,8 @@ class Features:
         self.compacts_when_full = setup.features_seed % 3 > 0
         self.large_value_share = rng.choice((0.02, 0.2, 0.6))
         self.value_cache_bytes = rng.choice((MIB // 8, 2 * MIB, 128 * MIB))
+        self.index_weight = rng.choice((50, 200)) if setup.features_seed % 11 == 10 else 1
+        """The factor by which the index counts against the memory limit."""
 
     def medium_of(self, member: int) -> str:
         """Returns a member's medium. A log buffer in memory promises nothing in runs with power cuts."""

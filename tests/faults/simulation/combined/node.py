@@ -30,6 +30,7 @@ from raftkv_node.server.node import node as node_module
 from raftkv_node.server.peers.frames import ForwardedRequest
 from raftkv_node.server.runtime.faults import RequestFault
 from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.snapshots.receiver import RestartToInstall
 from raftkv_node.store.backend.damage import Damage
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.backend.schema import DATA_FILE
@@ -38,6 +39,7 @@ from raftkv_node.store.errors import StoreDamaged
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.combined.calls import SECOND, Call
 from tests.faults.simulation.combined.engine import AuditOutput, LoopEngine, LoopWorkers
+from tests.faults.simulation.combined.memory_pressure import SNAPSHOT_RESTART
 from tests.faults.simulation.combined.repair_mode import SimulatedRepair
 from tests.faults.simulation.combined.scale import INTERPRETER_BYTES, MIB, peak_bytes, reachable_bytes
 from tests.faults.simulation.combined.volume import SimVolume
@@ -167,6 +169,7 @@ class CombinedNode(LeaseNode):
         """Runs a turn, and schedules the next one for the time at which the node's poll would time out."""
         self.world.starting = self
         self.node.turn()
+        self.world.memory_pressure.after_turn(self)
         if self._has_found_damage() and not self.world.has_removed(self.id):  # A removed member gets no repair.
             self.world.disturb()
         self.schedule_flush()
@@ -209,6 +212,7 @@ class CombinedNode(LeaseNode):
 
     def work(self, job: Callable[[], None]) -> None:
         def run() -> None:
+            self.world.starting = self
             try:
                 # The disk model holds whole files in memory while the member saves them.
                 is_measured = self._config.memory_limit and self.id not in self.world.deletions.pending
@@ -313,6 +317,10 @@ class CombinedNode(LeaseNode):
             action(*arguments)
         except DataRejected:
             self.world.disputes.require_choice(self)
+            self.world.deletions.save_before_restart(self)
+            raise CrashError from None
+        except RestartToInstall:
+            self.world.coverage.ran(SNAPSHOT_RESTART)
             self.world.deletions.save_before_restart(self)
             raise CrashError from None
         except (Failure, StoreDamaged):

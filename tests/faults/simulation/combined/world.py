@@ -46,6 +46,7 @@ from tests.faults.simulation.combined.disputes import ALL_DISK_FAULTS, DisputeFa
 from tests.faults.simulation.combined.held_clients import LEFT_BEHIND, HeldClients
 from tests.faults.simulation.combined.host_resets import HOST_RESET, HostResets
 from tests.faults.simulation.combined.load import Load, Steps
+from tests.faults.simulation.combined.memory_pressure import MemoryPressure
 from tests.faults.simulation.combined.model import CombinedChecks
 from tests.faults.simulation.combined.node import CombinedNode
 from tests.faults.simulation.combined.permanent_faults import PERMANENT_FAULTS, PermanentFaults
@@ -116,6 +117,7 @@ class CombinedWorld(LeaseWorld):
         self._has_full_log_until = -math.inf
         self.deletions, self.disputes = DeletionFault(self), DisputeFault(self)
         self.host_resets, self.permanent_faults = HostResets(self), PermanentFaults(self)
+        self.memory_pressure = MemoryPressure(self)
         self._load = Load(self)
         self._held_clients = HeldClients(self)
         self.damage = DamageInjector(self)
@@ -132,7 +134,8 @@ class CombinedWorld(LeaseWorld):
     def _run(self) -> None:
         with (
             thresholds.shrunk(self.features.thresholds),
-            scaled(self.clock, lambda: self.starting.used_bytes),
+            scaled(self.clock, self.memory_pressure.used_bytes),
+            self.memory_pressure.installed(),
             patch.object(DEFAULT_BUDGET, "value_cache_bytes", self.features.value_cache_bytes),
             patch.object(scrubber, "time", SimpleNamespace(time=self.seconds, monotonic=self.seconds)),
             simulated_repairs(self),
@@ -380,6 +383,7 @@ class CombinedWorld(LeaseWorld):
         self.at(SECOND, self._each_second)
         self.deletions.each_second()
         self.disputes.each_second()
+        self.memory_pressure.each_second()
         running = [node for node in self.nodes.values() if node.up]
         is_lossy = self.faulty and (self.setup.faults.lose or self.setup.faults.late)
         is_bridged = self.groups and set.intersection(*self.groups)

@@ -95,6 +95,8 @@ pub struct Client {
     pub flush_due: bool,
     /// The bytes of this connection that the total of partial requests includes.
     pub counted_bytes: usize,
+    /// The bytes of this connection that the total memory of connections includes.
+    pub idle_bytes: u64,
     socket: Socket,
     protocol: Protocol,
     template: Arc<Template>,
@@ -125,6 +127,7 @@ impl Client {
             state: ConnectionState::new(token, scope),
             flush_due: false,
             counted_bytes: 0,
+            idle_bytes: 0,
             socket,
             protocol: Protocol::Sniffing(Vec::new()),
             template,
@@ -140,6 +143,10 @@ impl Client {
 
     pub fn source(&mut self) -> &mut dyn mio::event::Source {
         self.socket.stream.source()
+    }
+
+    pub fn socket(&mut self) -> &mut Socket {
+        &mut self.socket
     }
 
     fn set_deadline(&mut self, context: &mut LoopContext, after: Option<Duration>) {
@@ -485,13 +492,15 @@ impl Client {
         let mut requests = REQUESTS_AT_A_TIME;
         let mut budget = WRITE_BUDGET_BYTES;
         loop {
+            let pending_bytes = self.socket.pending();
             let mut exhausted = match self.protocol {
                 Protocol::Sniffing(_) => true,
                 Protocol::Http1(_) => self.answer(context, &mut requests),
                 Protocol::Http2(_) => false,
             };
             if let Protocol::Http2(session) = &mut self.protocol {
-                while self.socket.pending() < WRITE_AHEAD_BYTES {
+                // A full socket gets no further frames, so that they stay within the budgets of the calls' queues.
+                while !self.socket.is_full() && self.socket.pending() < WRITE_AHEAD_BYTES {
                     let mut server = CallHandler {
                         context,
                         connection: &mut self.state,
@@ -517,6 +526,7 @@ impl Client {
                     exhausted = false;
                 }
             }
+            context.send_buffer_bound_bytes += self.socket.pending() - pending_bytes;
             match self.socket.flush() {
                 Ok(n) => {
                     budget = budget.saturating_sub(n);

@@ -25,6 +25,8 @@ pub struct LoopContext {
     pub now: Instant,
     /// Number of reads in the current round from clients that are in a TLS handshake.
     pub handshake_steps: usize,
+    /// The clients' send buffers at their last measurement, plus all output since then.
+    pub send_buffer_bound_bytes: usize,
 }
 
 /// The per-connection state that stream handling needs.

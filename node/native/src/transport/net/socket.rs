@@ -4,12 +4,13 @@
 //! exchange, the owner must read until no data is left. [`Socket::read`] reports that condition and remembers it.
 
 use super::failures::Reporter;
+use super::send_queue::unacknowledged_bytes;
 use super::stream::Stream;
 use super::tls::session::{HANDSHAKE_RECORD, Session, Stop};
 use mio::net::TcpStream;
 use openssl::x509::X509;
 use std::io::{self, ErrorKind};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A write buffer that grew beyond this is freed when it has drained.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
@@ -27,6 +28,11 @@ pub struct Socket {
     plain: Vec<u8>,
     out: Vec<u8>,
     written: usize,
+    is_full: bool,
+    /// All bytes that the kernel has accepted.
+    sent_bytes: u64,
+    /// The bytes that the other side had acknowledged at the last measurement, and when that number last grew.
+    received: (u64, Option<Instant>),
     /// Whether the kernel may have unread data.
     pub readable: bool,
     /// The other side has closed the connection. A short read then does not mean that reading can stop, because the EOF
@@ -67,6 +73,9 @@ impl Socket {
             plain: Vec::new(),
             out: Vec::new(),
             written: 0,
+            is_full: false,
+            sent_bytes: 0,
+            received: (0, None),
             readable: true,
             hung_up: false,
         }
@@ -99,6 +108,10 @@ impl Socket {
             self.out.append(&mut self.plain);
         }
         Ok(None)
+    }
+
+    pub fn uses_tls(&self) -> bool {
+        self.tls.is_some()
     }
 
     pub fn is_handshaking(&self) -> bool {
@@ -137,6 +150,34 @@ impl Socket {
     /// Returns the number of bytes that wait to be written.
     pub fn pending(&self) -> usize {
         self.plain.len() + self.out.len() - self.written
+    }
+
+    /// Returns whether the kernel has refused a part of the last write.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns the memory of the output that the other side has not received, in this process and in the kernel. Also
+    /// returns the time of the last measurement that found progress.
+    pub fn measure_send_buffers(&mut self, now: Instant) -> (usize, Option<Instant>) {
+        let kernel_bytes = match self.received.0 < self.sent_bytes {
+            true => unacknowledged_bytes(&self.stream),
+            false => 0,
+        };
+        let received_bytes = self.sent_bytes.saturating_sub(kernel_bytes as u64);
+        if received_bytes > self.received.0 {
+            self.received = (received_bytes, Some(now));
+        }
+        let own_bytes = match self.pending() {
+            0 => 0,
+            _ => self.plain.capacity() + self.out.capacity(),
+        };
+        (own_bytes + kernel_bytes, self.received.1)
+    }
+
+    /// Makes the kernel discard the unsent data when the socket is closed. It would otherwise keep it for minutes.
+    pub fn reset_on_close(&self) {
+        let _ = self.stream.socket().set_linger(Some(Duration::ZERO));
     }
 
     /// Reads plaintext into `buf`, decrypting it if TLS is in use. `ReadOutcome::Nothing` means that no more data is
@@ -243,6 +284,7 @@ impl Socket {
     pub fn flush(&mut self) -> io::Result<usize> {
         let encrypted = self.encrypt();
         let written = self.write_out(); // also after a TLS failure, whose alert tells the other side the cause
+        self.is_full = self.written < self.out.len();
         encrypted.and(written)
     }
 
@@ -252,7 +294,10 @@ impl Socket {
         while self.written < self.out.len() {
             match self.stream.write(&self.out[self.written..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
-                Ok(n) => self.written += n,
+                Ok(n) => {
+                    self.written += n;
+                    self.sent_bytes += n as u64;
+                }
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
                     total = self.written - before;
                     if self.written > self.out.len() / 2 {

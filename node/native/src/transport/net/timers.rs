@@ -18,6 +18,7 @@ const PRUNE_AFTER_TIMERS: usize = 8192;
 pub enum Timer {
     Call(u64),
     Connection { token: usize, serial: u64 },
+    Trial { token: usize, serial: u64 },
     Link { link: u64, attempt: u64 },
     Accept,
     KeepAlive,

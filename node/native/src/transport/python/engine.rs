@@ -28,16 +28,16 @@ use crate::transport::queues::listener_scope::Scope;
 use crate::transport::queues::message::Message;
 use crate::transport::queues::outbox::{Command, ListenKind, Outbox, PeerTarget};
 use crate::transport::queues::stream_backlog::StreamBacklog;
-use crate::transport::reactor::descriptors;
 use crate::transport::reactor::driver::{Driver, ModePolicy};
 use crate::transport::reactor::event_loop::{FIRST_INBOUND, Reactor, WAKER};
+use crate::transport::reactor::{connection_memory, descriptors};
 use prost_reflect::DescriptorPool;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList, PySequence};
 use std::collections::HashMap;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -311,6 +311,7 @@ impl Engine {
             timers: TimerWheel::new(now),
             now,
             handshake_steps: 0,
+            send_buffer_bound_bytes: 0,
         };
         let driver = Arc::new(Driver::new(
             exchange,
@@ -448,6 +449,25 @@ impl Engine {
             let drain = |call| Command::DrainCaller { call };
             outbox.commands.extend(call_ids.into_iter().map(drain));
         });
+    }
+
+    fn keep_callers(&self, call_ids: Vec<u64>) {
+        self.exchange.submit(|outbox| {
+            let keep = |call| Command::KeepCaller { call };
+            outbox.commands.extend(call_ids.into_iter().map(keep));
+        });
+    }
+
+    fn limit_client_memory(&self, connection_bytes: u64, send_buffer_bytes: u64) {
+        let counters = &self.exchange.counters;
+        let set = |limit: &AtomicU64, bytes| limit.store(bytes, Ordering::Relaxed);
+        set(&counters.max_connection_memory_bytes, connection_bytes);
+        set(&counters.max_send_buffer_bytes, send_buffer_bytes);
+    }
+
+    fn connection_memory_bytes(&self) -> u64 {
+        let gauge = &self.exchange.counters.connection_memory_bytes;
+        gauge.load(Ordering::Relaxed)
     }
 
     fn drain_clients(&self) {
@@ -742,7 +762,8 @@ impl Engine {
             stats.set_item(name, value)?;
         }
         let clients = self.exchange.counters.connections.load(Ordering::Relaxed);
-        let can_accept = descriptors::can_accept_client(&self.exchange.config, clients);
+        let can_accept = descriptors::can_accept_client(&self.exchange.config, clients)
+            && connection_memory::has_room(&self.exchange.counters, true);
         stats.set_item("room_for_clients", u8::from(can_accept))?;
         stats.set_item("streams_queued_bytes", self.streams_queued_bytes())?;
         let links: Vec<_> = lock(&self.exchange.links)

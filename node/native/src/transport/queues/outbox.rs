@@ -72,6 +72,10 @@ pub enum Command {
     DrainCaller {
         call: u64,
     },
+    /// Exempts the connection of a call from the limit on the memory of connections.
+    KeepCaller {
+        call: u64,
+    },
     /// Gracefully closes the established HTTP/2 connections of all clients.
     DrainClients,
     Shutdown {

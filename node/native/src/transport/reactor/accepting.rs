@@ -1,7 +1,8 @@
 //! Accepts the connections of clients and peers.
 
-use super::descriptors;
 use super::event_loop::{Connection, Reactor, Slot, peer_context};
+use super::send_buffers::MAX_UNSENT_BYTES;
+use super::{connection_memory, descriptors};
 use crate::transport::clients::connection::Client;
 use crate::transport::net::failures::{Reporter, Side};
 use crate::transport::net::socket::{self, Socket};
@@ -67,8 +68,17 @@ impl Reactor {
             ListenKind::Client(scope, tls) => (tls, Some(scope)),
             ListenKind::Peer(tls) => (tls, None),
         };
+        let (counters, address) = (&exchange.counters, remote.map(|remote| remote.ip()));
+        let is_limited = scope.as_ref().is_some_and(|scope| !scope.is_monitoring());
+        let needs_trial = is_limited && !connection_memory::has_room(counters, tls.is_some());
+        if needs_trial && !self.trials.may_start(address, self.context.now) {
+            return connection_memory::count_rejection(counters);
+        }
         if let Stream::Tcp(tcp) = &stream {
             socket::tune(tcp, (!is_client).then_some(USER_TIMEOUT));
+            if is_client && counters.max_send_buffer_bytes.load(Ordering::Relaxed) > 0 {
+                let _ = stream.socket().set_tcp_notsent_lowat(MAX_UNSENT_BYTES);
+            }
         }
         let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
         let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
@@ -119,6 +129,10 @@ impl Reactor {
             (None, None) => return, // peer listeners are always TCP
         };
         entry.insert(Slot::new(connection));
+        self.count_connection_memory(token);
+        if needs_trial {
+            self.start_trial(token, self.serial, address);
+        }
         self.register(token);
     }
 }

@@ -4,6 +4,7 @@
 //! input, and publishes it to Python immediately. Finally it executes Python's commands, fires timers and writes the
 //! output. All operations are non-blocking. Host names are resolved on separate threads.
 
+use super::connection_memory::Trials;
 use super::dialing::Link;
 use crate::locks::lock;
 use crate::transport::clients::connection::{Client, Disposition};
@@ -65,6 +66,7 @@ pub struct Reactor {
     pub(super) listeners: Vec<(Listener, ListenKind)>,
     /// A timer is pending that makes all listeners retry `accept`.
     pub(super) accept_due: bool,
+    pub(super) trials: Trials,
     pub(super) links: HashMap<u64, Link>,
     pub(super) inbound: HashMap<u64, usize>,
     pub(super) dirty: Vec<usize>,
@@ -98,6 +100,7 @@ impl Reactor {
             connections: slab::Slab::new(),
             listeners: Vec::new(),
             accept_due: false,
+            trials: Trials::default(),
             links: HashMap::new(),
             inbound: HashMap::new(),
             dirty: Vec::new(),
@@ -286,6 +289,8 @@ impl Reactor {
         }
         self.count_partial_bytes(token);
         self.limit_partial_bytes();
+        self.count_connection_memory(token);
+        self.limit_send_buffers();
     }
 
     pub(super) fn mark_dirty(dirty: &mut Vec<usize>, token: usize, slot: &mut Slot) {
@@ -347,7 +352,12 @@ impl Reactor {
             Connection::Client(client) => {
                 let _ = self.poll.registry().deregister(client.source());
                 client.teardown(&mut self.context);
+                self.trials.forget(token);
                 sub(&exchange.counters.connections, 1);
+                sub(
+                    &exchange.counters.connection_memory_bytes,
+                    client.idle_bytes,
+                );
                 sub(
                     &exchange.counters.partial_request_bytes,
                     client.counted_bytes as u64,
@@ -474,6 +484,11 @@ impl Reactor {
             Command::DrainCaller { call } => {
                 self.with_client(call, |client, context, _| client.begin_drain(context))
             }
+            Command::KeepCaller { call } => {
+                if let Some(call) = self.context.calls.find(call) {
+                    self.trials.keep(self.context.calls.get(call).connection);
+                }
+            }
             Command::DrainClients => self.drain_clients(Client::is_http2),
             Command::Shutdown { grace } => self.drain(grace),
         }
@@ -560,6 +575,7 @@ impl Reactor {
                 };
                 self.apply_disposition(token, disposition);
             }
+            Timer::Trial { token, serial } => self.trial_timer(token, serial),
             Timer::Link { link, attempt } => self.link_timer(link, attempt),
             Timer::Accept => {
                 self.accept_due = false;

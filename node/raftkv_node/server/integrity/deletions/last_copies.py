@@ -34,7 +34,7 @@ class LastCopies:
         """Returns the databases that have no name, by the path at which they are to be saved."""
         receiver = self._member.snapshot_receiver
         backends = {self._snapshot if receiver.renaming else self._current: self._member.store.backend}
-        if receiver.prepared is not None:
+        if receiver.prepared is not None and receiver.prepared.store is not None:
             backends[self._snapshot] = receiver.prepared.store.backend
         return {path: backend for path, backend in backends.items() if not self._has_name(backend)}
 

@@ -1,0 +1,31 @@
+"""Rejects a range deletion that does not fit in the memory limit, before it is proposed (D34).
+
+The backend commits an entry as a whole (D13). Such a deletion would kill all members at once, and again at each start.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_node.server.consensus.memory_alarm import MemoryAlarm
+from raftkv_node.server.space.gate import deleted_keys
+from raftkv_node.store.errors import RESOURCE_EXHAUSTED, EtcdError
+from raftkv_node.store.store import Store
+
+MAX_UNCHECKED_COST: Final = 128
+"""A cheaper request is always accepted. It deletes about a thousand keys at most (`fairness/write_cost.py`)."""
+TOMBSTONE_BYTES: Final = 320
+"""Memory of a key's deletion until it is committed, without the key."""
+KEY_COPIES: Final = 2
+"""The commit queue and LMDB's transaction each hold the key."""
+DELETION_EXCEEDS_MEMORY: Final = EtcdError(
+    RESOURCE_EXHAUSTED,
+    "raftkv: this deletion does not fit in the member's memory limit; compact and delete fewer keys at a time, or "
+    "raise the limit",
+)
+
+
+def exceeds_memory(store: Store, memory: MemoryAlarm, kind: int, payload: bytes) -> bool:
+    """Returns whether the range deletions in a valid command need more memory than is left."""
+    keys, key_bytes = deleted_keys(store, kind, payload, only_ranges=True)
+    return keys > 0 and keys * TOMBSTONE_BYTES + key_bytes * KEY_COPIES > memory.deletion_room_bytes()

@@ -1,0 +1,150 @@
+"""The README's cluster, with a small quota and memory limit, takes four loads in turn without a killed member.
+
+`ORDINARY_LOAD_SECONDS` is the total duration, and defaults to twenty minutes. Each load lasts a quarter of it, or until
+it has reached its refusal if that takes longer.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any
+
+import yaml
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.deployment.cluster.helpers import condition
+from tests.deployment.cluster.setup import NAMESPACE
+from tests.deployment.cluster.shell import Workstation
+from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods, metrics_of, service_address
+from tests.deployment.e2e.secure_clients import client_of, secret_data
+from tests.deployment.e2e.trials import Trial
+from tests.support import procedures
+from tests.support.engine.tls_client import client_context
+from tests.support.server import memory_loads as loads
+
+LOAD_SECONDS = float(os.environ.get("ORDINARY_LOAD_SECONDS", "1200")) / 4
+QUOTA_BYTES = 128 << 20
+LIMIT = "256Mi"
+HISTORY_BYTES_PER_SECOND = 1_000_000
+CONNECTIONS = 6500
+WATCHERS = 500
+DELETED_PREFIX, DELETED_KEYS = "/fill/0000", 100_000
+
+
+class Demo:
+    """The cluster under test, and a client that is logged in as `app`."""
+
+    def __init__(self, trial: Trial, workstation: Workstation, kv: Any) -> None:
+        self.trial, self.workstation, self.kv = trial, workstation, kv
+        self.tls: ssl.SSLContext = client_context()
+        self.tls.set_alpn_protocols(["h2"])
+
+    def addresses(self) -> list[loads.Address]:
+        return [(host, CLIENT_PORT) for host in member_pods(self.trial.kubectl, self.trial.name).values()]
+
+    def metric(self, name: str) -> list[float]:
+        """Returns a metric of each member."""
+        return [float(re.findall(rf"^{name} (\S+)$", metrics_of(host), re.M)[0]) for host, _ in self.addresses()]
+
+    def check_no_restart(self) -> None:
+        for pod in self.trial.kubectl.pods(f"raftkv.dev/cluster={self.trial.name}"):
+            for container in pod["status"].get("containerStatuses", ()):
+                assert not container["restartCount"], f"{pod['metadata']['name']}: {container['lastState']}"
+
+    @contextmanager
+    def lasting(self) -> Iterator[None]:
+        """Keeps the load of the block in place for its share of the duration."""
+        end = time.monotonic() + LOAD_SECONDS
+        yield
+        while time.monotonic() < end:
+            self.check_no_restart()
+            time.sleep(5)
+        self.check_no_restart()
+
+    def wait_for_alarm(self) -> None:
+        self.trial.wait("the alarm", lambda: condition(self.trial, "Ready")["reason"] == "MemoryFull")
+        assert self.trial.status()["remedy"]["action"] == "RaiseMemory"
+
+    def wait_until_ready(self) -> None:
+        self.trial.wait("a ready cluster", lambda: condition(self.trial, "Ready")["status"] == "True")
+        self.trial.wait_for_writes()
+
+
+def history_is_compacted_and_no_write_is_rejected(demo: Demo) -> None:
+    end, written_bytes = time.monotonic() + LOAD_SECONDS, 0
+    while time.monotonic() < end or written_bytes < 1.5 * QUOTA_BYTES:
+        began = time.monotonic()
+        loads.write_events(demo.kv, b"/history", HISTORY_BYTES_PER_SECOND, 20_000)
+        written_bytes += HISTORY_BYTES_PER_SECOND
+        time.sleep(max(began + 1 - time.monotonic(), 0))
+    assert sum(demo.metric("raftkv_compactions_when_full_total"))
+    demo.check_no_restart()
+
+
+def connections_are_rejected_and_a_new_operator_gets_in(demo: Demo) -> None:
+    with ExitStack() as stack, demo.lasting():
+        for address in demo.addresses():
+            assert sum(loads.connect(stack, address, demo.tls) is not None for _ in range(CONNECTIONS)) < CONNECTIONS
+        assert all(demo.metric("raftkv_connections_turned_away_total"))
+        demo.trial.kubectl.everywhere("delete", "pod", f"--namespace={NAMESPACE}", "--all")
+        demo.trial.patch({"quotas": [{"prefix": "/unused/", "maxKeys": 9}]})
+        demo.trial.wait("the quota", lambda: demo.trial.status_contains("QuotasApplied"))
+        demo.trial.wait("its effect", lambda: condition(demo.trial, "QuotasApplied")["status"] == "True")
+    demo.wait_until_ready()
+
+
+def frozen_watchers_stop_no_write(demo: Demo) -> None:
+    kubectl, name = demo.trial.kubectl, demo.trial.name
+    login = rpc_pb2.AuthenticateRequest(name="app", password=secret_data(kubectl, f"{name}-user-app")["password"])
+    with ExitStack() as stack, demo.lasting():
+        for host, port in demo.addresses():
+            with client_of(kubectl, name)(f"{host}:{port}") as channel:
+                token = rpc_pb2_grpc.AuthStub(channel).Authenticate(login, timeout=loads.TIMEOUT_SECONDS).token
+            for _ in range(WATCHERS):
+                loads.freeze_watcher(stack, (host, port), demo.tls, b"/watched", token)
+        loads.write_events(demo.kv, b"/watched")
+        demo.trial.wait_for_writes()
+
+
+def keys_raise_the_alarm_and_both_remedies_work(demo: Demo) -> None:
+    raise_limit, delete, compact, alarms = procedures.MEMORY_FULL.steps()
+    with demo.lasting():
+        keys = loads.fill(demo.kv)
+        demo.wait_for_alarm()
+    with demo.workstation.connected_to(demo.trial.leader()):
+        demo.workstation.run(delete, {"/old/": DELETED_PREFIX})
+        demo.workstation.run(f"{compact} || true")  # `whenFull` may have compacted already.
+        demo.trial.wait("the end of the alarm", lambda: "NOSPACE" not in demo.workstation.run(alarms))
+    demo.wait_until_ready()
+    keys = loads.fill(demo.kv, keys)
+    demo.wait_for_alarm()
+    demo.check_no_restart()
+    pods = demo.trial.pods()
+    demo.workstation.run(raise_limit)
+    demo.trial.wait("new pods", lambda: not set(pods.values()) & set(demo.trial.pods().values()))
+    demo.wait_until_ready()
+    demo.check_no_restart()
+    assert loads.count(demo.kv, DELETED_KEYS, keys) == keys - DELETED_KEYS
+
+
+def test_the_readmes_cluster_survives_history_connections_frozen_watchers_and_keys(
+    kubectl: Kubectl, workstation: Workstation
+) -> None:
+    _push, _install, manifest, *_ = procedures.README_DEPLOY.steps()
+    trial = Trial(kubectl, "demo")
+    trial.resource = yaml.safe_load(manifest)
+    trial.resource["spec"] |= {
+        "options": {"quotaBackendBytes": f"{QUOTA_BYTES >> 20}Mi"},
+        "resources": {"limits": {"memory": LIMIT}},
+    }
+    with trial.under_writes(), client_of(kubectl, "demo")(service_address(kubectl, "demo")) as channel:
+        demo = Demo(trial, workstation, rpc_pb2_grpc.KVStub(channel))
+        history_is_compacted_and_no_write_is_rejected(demo)
+        connections_are_rejected_and_a_new_operator_gets_in(demo)
+        frozen_watchers_stop_no_write(demo)
+        keys_raise_the_alarm_and_both_remedies_work(demo)

@@ -1,0 +1,83 @@
+"""The estimate of the index's memory, and the limit on the index of a snapshot."""
+
+from __future__ import annotations
+
+import random
+import tracemalloc
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.mvcc.index_memory import IndexTooLarge, estimate
+from raftkv_node.store.store import Store
+
+from tests.support.store.driver import Driver, fast_folder
+
+
+@pytest.fixture
+def driver():
+    with fast_folder() as folder:
+        made = Driver(folder, value_cache_bytes=0)
+        yield made
+        made.close()
+
+
+def put_keys(driver, keys, key_bytes=32, lease_of=lambda _number: 0):
+    for first in range(0, keys, 500):
+        numbers = range(first, first + 500)
+        puts = [rpc_pb2.PutRequest(key=b"%0*d" % (key_bytes, n), value=b"v", lease=lease_of(n)) for n in numbers]
+        driver.apply(*puts, want=False)
+        driver.commit()
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_estimate_is_the_same_after_a_restart_and_falls_to_zero_with_the_last_key(driver, seed):
+    rng = random.Random(seed)
+    for _ in range(300):
+        key, action = b"k" * rng.randint(1, 12), rng.random()
+        if action < 0.6:
+            driver.put(key, b"v")
+        elif action < 0.95:
+            driver.delete(key, rng.choice((b"", key + b"kkk")))
+        elif driver.store.compact_revision < driver.store.revision - 20:
+            driver.compact(driver.store.revision - rng.randrange(20))
+            driver.sweep()
+    driver.commit()
+    before = estimate(driver.store.mvcc)
+    assert 0 < before.history_bytes <= before.used_bytes
+    assert estimate(driver.reopen().store.mvcc) == before
+
+    driver.delete(b"k", b"l")
+    driver.put(b"last", b"v")
+    driver.compact(driver.store.revision)
+    driver.sweep()
+    assert estimate(driver.store.mvcc).history_bytes == 0
+    driver.store.mvcc.drop(b"last")
+    assert estimate(driver.store.mvcc) == (0, 0, 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("key_bytes", "versions", "leases"), [(32, 1, 0), (1000, 1, 0), (32, 2, 0), (32, 8, 0), (32, 1, 10), (32, 1, 3000)]
+)
+def test_the_estimate_is_close_to_the_allocated_memory(driver, key_bytes, versions, leases):
+    first_lease = 1 << 60
+    tracemalloc.start()
+    try:
+        for lease in range(leases):
+            driver.grant(first_lease + lease)
+        for _ in range(versions):
+            put_keys(driver, 3000, key_bytes, lambda number: leases and first_lease + number % leases)
+        allocated_bytes = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert 0.9 < estimate(driver.store.mvcc).used_bytes / allocated_bytes < 1.5
+
+
+def test_opening_stops_once_the_index_exceeds_its_limit(tmp_path):
+    driver = Driver(tmp_path)
+    put_keys(driver, 2000)
+    memory = estimate(driver.store.mvcc)
+    driver.close()
+    with pytest.raises(IndexTooLarge):
+        Store.open(tmp_path, max_index_bytes=memory.used_bytes // 2)
+    Store.open(tmp_path, max_index_bytes=memory.used_bytes + memory.reserve_bytes).close()
