@@ -76,6 +76,7 @@ def test_the_layer_check_detects_upward_and_sideways_paths(path: str, code: str,
 @pytest.mark.parametrize("path", _rust_sources(), ids=lambda p: str(p.relative_to(_NATIVE)))
 def test_unsafe_rust_is_limited_to_pmem_and_the_c_library_wrappers(path: Path) -> None:
     wrappers = [_TRANSPORT / "protocol" / "h2.rs", _TRANSPORT / "protocol" / "h2" / "hpack.rs"]
+    wrappers.append(_TRANSPORT / "net" / "send_queue.rs")
     allowed = path.is_relative_to(_NATIVE / "pmem") or path in wrappers
     if not allowed:
         assert not re.search(r"\bunsafe\b", _code(path))

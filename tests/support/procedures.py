@@ -163,6 +163,9 @@ USE_TOOLBOX = Procedure(
     "kubectl delete",
 )
 NO_SPACE = Procedure("alerts.md", "## RaftKVNoSpace", "etcdctl compact", "etcdctl alarm list", _PATCH)
+MEMORY_FULL = Procedure(
+    "alerts.md", "## RaftKVMemoryFull", _PATCH, "etcdctl del", "etcdctl compact", "etcdctl alarm list"
+)
 SHOW_CONTENTS = Procedure("troubleshoot.md", "## What fills the database", _IN_TOOLBOX)
 MOVE_ADDRESS = Procedure("troubleshoot.md", "## Move members to other addresses", _ETCDCTL, _START)
 REPLACE_STANDALONE = Procedure(

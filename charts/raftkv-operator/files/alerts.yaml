@@ -270,7 +270,7 @@ groups:
           runbook: docs/alerts.md#raftkvscruboverdue
 
       - alert: RaftKVNoSpace
-        expr: raftkv_backend_no_space == 1
+        expr: raftkv_backend_no_space == 1 unless raftkv_memory_no_space == 1
         labels: {severity: critical}
         annotations:
           summary: >-
@@ -315,8 +315,19 @@ groups:
             {{ $value | humanizePercentage }} of its quota.
           runbook: docs/alerts.md#raftkvprefixquotanearlyfull
 
+      - alert: RaftKVMemoryFull
+        expr: raftkv_memory_no_space == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            {{ with $labels.pod }}{{ . }}{{ else }}{{ $labels.instance }}{{ end }} rejects writes because the index fills
+            the members' memory limit.
+          runbook: docs/alerts.md#raftkvmemoryfull
+
       - alert: RaftKVMemoryNearlyFull
-        expr: raftkv_memory_used_bytes / (raftkv_memory_limit_bytes > 0) > 0.9
+        expr: >-
+          raftkv_memory_used_bytes / (raftkv_memory_limit_bytes > 0) > 0.9
+          or raftkv_memory_required_bytes / (raftkv_memory_limit_bytes > 0) > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -125,7 +125,7 @@ class DescribeRequest(_message.Message):
     def __init__(self, peer_addresses: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class DescribeResponse(_message.Message):
-    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped", "log_buffer_risk", "may_have_clients", "defragmentation", "integrity", "volume", "dial_errors", "blocked_by_disk", "commits_stalled", "withholds_vote", "incoming_voter_ids", "outgoing_voter_ids")
+    __slots__ = ("phase", "identity", "version", "durability", "medium", "ring_size_bytes", "ring_used_bytes", "host", "leader_id", "term", "commit_index", "applied_index", "role", "revision", "db_size_bytes", "uptime_milliseconds", "alarms", "voter_ids", "feature_level", "highest_feature_level", "oldest_release", "last_index", "last_term", "writes_stopped", "log_buffer_risk", "may_have_clients", "defragmentation", "integrity", "volume", "dial_errors", "blocked_by_disk", "commits_stalled", "withholds_vote", "incoming_voter_ids", "outgoing_voter_ids", "memory_full")
     class DialErrorsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -168,6 +168,7 @@ class DescribeResponse(_message.Message):
     WITHHOLDS_VOTE_FIELD_NUMBER: _ClassVar[int]
     INCOMING_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
     OUTGOING_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
+    MEMORY_FULL_FIELD_NUMBER: _ClassVar[int]
     phase: Phase
     identity: Identity
     version: str
@@ -203,7 +204,8 @@ class DescribeResponse(_message.Message):
     withholds_vote: bool
     incoming_voter_ids: _containers.RepeatedScalarFieldContainer[int]
     outgoing_voter_ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ..., log_buffer_risk: _Optional[str] = ..., may_have_clients: _Optional[bool] = ..., defragmentation: _Optional[_Union[Defragmentation, _Mapping]] = ..., integrity: _Optional[_Union[Integrity, _Mapping]] = ..., volume: _Optional[_Union[Volume, _Mapping]] = ..., dial_errors: _Optional[_Mapping[int, str]] = ..., blocked_by_disk: _Optional[bool] = ..., commits_stalled: _Optional[bool] = ..., withholds_vote: _Optional[bool] = ..., incoming_voter_ids: _Optional[_Iterable[int]] = ..., outgoing_voter_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    memory_full: bool
+    def __init__(self, phase: _Optional[_Union[Phase, str]] = ..., identity: _Optional[_Union[Identity, _Mapping]] = ..., version: _Optional[str] = ..., durability: _Optional[str] = ..., medium: _Optional[str] = ..., ring_size_bytes: _Optional[int] = ..., ring_used_bytes: _Optional[int] = ..., host: _Optional[str] = ..., leader_id: _Optional[int] = ..., term: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., role: _Optional[_Union[Role, str]] = ..., revision: _Optional[int] = ..., db_size_bytes: _Optional[int] = ..., uptime_milliseconds: _Optional[int] = ..., alarms: _Optional[_Iterable[str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., feature_level: _Optional[int] = ..., highest_feature_level: _Optional[int] = ..., oldest_release: _Optional[str] = ..., last_index: _Optional[int] = ..., last_term: _Optional[int] = ..., writes_stopped: _Optional[bool] = ..., log_buffer_risk: _Optional[str] = ..., may_have_clients: _Optional[bool] = ..., defragmentation: _Optional[_Union[Defragmentation, _Mapping]] = ..., integrity: _Optional[_Union[Integrity, _Mapping]] = ..., volume: _Optional[_Union[Volume, _Mapping]] = ..., dial_errors: _Optional[_Mapping[int, str]] = ..., blocked_by_disk: _Optional[bool] = ..., commits_stalled: _Optional[bool] = ..., withholds_vote: _Optional[bool] = ..., incoming_voter_ids: _Optional[_Iterable[int]] = ..., outgoing_voter_ids: _Optional[_Iterable[int]] = ..., memory_full: _Optional[bool] = ...) -> None: ...
 
 class Volume(_message.Message):
     __slots__ = ("free_bytes", "total_bytes", "full", "paused")

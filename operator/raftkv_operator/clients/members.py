@@ -179,6 +179,7 @@ class MemberClient:
             writes_stopped=answer.writes_stopped,
             alarms=_alarms(answer),
             volume_full=answer.volume.full or answer.volume.paused,
+            memory_full=answer.memory_full,
             paused_for_space=answer.volume.paused,
             dial_errors=tuple(sorted(answer.dial_errors.items())),
             blocked_by_disk=answer.blocked_by_disk,

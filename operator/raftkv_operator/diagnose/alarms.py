@@ -16,6 +16,7 @@ REASON_NO_SPACE: Final = "NoSpace"
 REASON_CORRUPT: Final = "CorruptAlarm"
 REASON_MOVED: Final = "Moved"
 REASON_VOLUME_FULL: Final = "VolumeFull"
+REASON_MEMORY_FULL: Final = "MemoryFull"
 REASON_LOG_BUFFER_FULL: Final = "LogBufferFull"
 
 _ALARMS: Final = {
@@ -91,6 +92,9 @@ def _describe(observed: Observed, alarm: str, ids: set[int], members: dict[int, 
     # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
     if remedy is not None and not ids <= members.keys():
         remedy = replace(remedy, instruction=f"{remedy.instruction}. Then run etcdctl alarm disarm")
+    if alarm == "NOSPACE" and any(node.memory_full for node in observed.nodes.values()):
+        reason, cause = REASON_MEMORY_FULL, "The keys, their history and the connections fill the members' memory limit"
+        remedy = Remedy("RaiseMemory", "Raise spec.resources.limits.memory")
     if alarm == "NOSPACE" and any(node.volume_full for node in observed.nodes.values()):
         reason, cause, remedy = REASON_VOLUME_FULL, "The volumes have no space for more data", None
     if alarm == "NOSPACE" and observed.health.restart_risks:

@@ -174,6 +174,8 @@ class NodeView:
     volume_full: bool = False
     paused_for_space: bool = False
     """Whether the member accepts no log entries for lack of space. It implies ``volume_full``."""
+    memory_full: bool = False
+    """Whether the member raises NOSPACE because the index fills the voters' memory limit (D34)."""
     dial_errors: tuple[tuple[int, str], ...] = ()
     """The IDs of the members to which this member cannot connect, each with the error."""
     blocked_by_disk: bool = False

@@ -17,6 +17,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.deployment.alerts.harness import Stage, listen
 from tests.support.engine.certificates import CertificateAuthority
+from tests.support.server import memory_loads
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.server.volumes import on_volumes
 from tests.support.store.divergence import diverge
@@ -233,7 +234,10 @@ def memory_full(stage: Stage) -> None:
         with stage.expect_firing("the memory limit is too low", "RaftKVMemoryNearlyFull", job="memory"):
             restart("16Mi")
         assert "near its memory limit" in member.log_text()
-        with stage.expect_resolved("RaftKVMemoryNearlyFull", job="memory"):
+        alarm = stage.expect_firing("keys fill the memory limit", "RaftKVMemoryFull", job="memory")
+        with alarm, channel(member.endpoint) as connection:
+            memory_loads.fill(rpc_pb2_grpc.KVStub(connection))
+        with stage.expect_resolved("RaftKVMemoryNearlyFull", "RaftKVMemoryFull", job="memory"):
             restart("0")
 
 

@@ -20,6 +20,7 @@ DISRUPTIVE = (
     "tests/deployment/cluster/test_bench_job.py",
     "tests/deployment/cluster/test_blocked_operator.py",
     "tests/deployment/cluster/test_hidden_outages.py",
+    "tests/deployment/cluster/test_ordinary_load.py",
     "tests/deployment/cluster/test_deleted_namespace.py",
     "tests/deployment/cluster/test_dead_host.py",
     "tests/deployment/cluster/test_host_faults.py",

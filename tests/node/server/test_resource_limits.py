@@ -15,7 +15,6 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.services.worker_reads import EXCEEDS_MEMORY
 
 from tests.support.engine.raw_http2 import Raw
-from tests.support.polling import wait_until
 from tests.support.server.containers import limited_cluster
 from tests.support.server.processes import channel
 
@@ -90,7 +89,7 @@ def test_a_member_limited_to_256_mib_of_memory_survives_small_requests_that_touc
         assert member.healthy()
 
 
-def test_a_member_serves_ranges_and_warns_as_its_key_index_nears_a_256_mib_memory_limit(tmp_path: Path) -> None:
+def test_a_member_serves_ranges_as_its_key_index_nears_a_256_mib_memory_limit(tmp_path: Path) -> None:
     padding = b"." * 2000  # Long keys fill the index with few writes.
     with limited_cluster(tmp_path, 1, f"--memory={LIMIT_BYTES}", f"--memory-swap={LIMIT_BYTES}") as running:
         (member,) = running.members
@@ -108,12 +107,6 @@ def test_a_member_serves_ranges_and_warns_as_its_key_index_nears_a_256_mib_memor
             fill(0.8)
             reads = [kv.Range.future(Range(**ALL, limit=20_000), timeout=TIMEOUT_SECONDS) for _ in range(4)]
             assert [len(read.result().kvs) for read in reads] == [20_000] * 4
-
-            def has_warned() -> bool:
-                fill(0.91)
-                return "the member is near its memory limit" in member.log_text()
-
-            wait_until("warning", has_warned)
         assert member.healthy()
 
 

@@ -107,6 +107,7 @@ class Machines:
         """Whether the API server lets a claim lower its storage request. Kubernetes before 1.32 does not."""
         self.unknown_classes: set[str] = set()
         """Storage classes that do not exist. Their claims are never bound."""
+        self.is_memory_full = False
         self.alarms: set[tuple[str, int]] = set()
         """The alarms that every member reports: each name, with the id of the member that it is about."""
         self.refusals: dict[str, tuple[int, str]] = {}

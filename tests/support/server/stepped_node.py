@@ -33,6 +33,7 @@ class SteppedNode:
         )
         self.engine: Any = Engine()
         self.engine.stats = lambda: defaultdict(int)
+        self.engine.connection_memory_bytes = lambda: 0
         self.engine.stream_close = lambda *status: self.engine.reply_errors([status])
         self.log = io.StringIO()
         identity = identity_of(config, load_or_format(directory, config.number, config.name))

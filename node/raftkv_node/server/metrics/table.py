@@ -235,11 +235,12 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
         _gauge(
             "raftkv_backend_no_space",
             "1 while writes are rejected because the database is [at its quota](../planning.md#limits). "
-            "Also 1 on the leader while no quorum has room on its volumes.",
+            "Also 1 on the leader while no quorum has room on its volumes or in its memory.",
         ),
         _counter(
             "raftkv_compactions_when_full_total",
-            "Compactions that this member has started [to stay within the quota](../planning.md#compact-when-full).",
+            "Compactions that this member has started [to stay within the quota or the memory limit]"
+            "(../planning.md#compact-when-full).",
         ),
         _gauge("raftkv_volume_size_bytes", "Size of the data volume, or of the log's volume if that has less room."),
         _gauge("raftkv_volume_free_bytes", "Available space on that volume, as `df` reports it."),
@@ -354,6 +355,11 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "raftkv_connections_turned_away_total",
             "Connections rejected because of the [connection limit](../planning.md#limits).",
         ),
+        _counter(
+            "raftkv_stalled_connections_reset_total",
+            "Connections reset because [unread responses](limits.md#connections-under-a-memory-limit) exceeded their "
+            "memory.",
+        ),
         _gauge(
             "raftkv_streams_queued_bytes",
             "Bytes queued on watch and range streams that clients have not read yet. The total is "
@@ -439,6 +445,14 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "none.",
         ),
         _gauge("raftkv_memory_used_bytes", "Resident memory without mapped files, which the kernel can reclaim."),
+        _gauge(
+            "raftkv_memory_required_bytes",
+            "Memory for the process, the index, the connections and a reserve. The member is "
+            "[full](../planning.md#memory-limit) above 85% of its limit.",
+        ),
+        _gauge("raftkv_memory_no_space", "1 on the leader while writes are rejected because the memory is full."),
+        _gauge("raftkv_index_bytes", "Estimated memory of the keys, their older versions and the leases."),
+        _gauge("raftkv_index_history_bytes", "The part of `raftkv_index_bytes` that a compaction can free."),
     ),
     "replica": (
         _gauge(

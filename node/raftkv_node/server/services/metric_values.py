@@ -92,7 +92,8 @@ def metric_values(node: NodeContext) -> Values:
     build = (versions.RAFTKV_VERSION, str(versions.COMPILED).lower())
     values["raftkv_build_info"] = {build: 1.0}
     values["raftkv_highest_feature_level"] = float(FEATURE_LEVEL)
-    values["raftkv_memory_limit_bytes"] = float(node.config.memory_limit or 0)
+    limit_bytes = node.config.memory_limit if node.member is None else node.member.memory.limit_bytes
+    values["raftkv_memory_limit_bytes"] = float(limit_bytes or 0)
     values["raftkv_internal_errors_total"] = {
         (source,): total for source, total in node.internal_errors.totals().items()
     }
@@ -100,6 +101,7 @@ def metric_values(node: NodeContext) -> Values:
     values["raftkv_streams_queued_bytes"] = float(stats.get("streams_queued_bytes", 0))
     values["raftkv_partial_requests_cancelled_total"] = float(stats.get("partial_requests_cancelled", 0))
     values["raftkv_connections_turned_away_total"] = float(stats.get("connections_rejected", 0))
+    values["raftkv_stalled_connections_reset_total"] = float(stats.get("stalled_connections_reset", 0))
     values["raftkv_log_dropped_lines_total"] = float(node.logger.dropped_lines)
     values["raftkv_slow_requests_total"] = float(stats.get("slow_calls", 0))
     values["raftkv_audit_records_total"] = float(node.metrics.audit_records)
@@ -323,6 +325,10 @@ def _store(values: Values, member: Member, hub: WatchHub) -> None:
             "etcd_debugging_mvcc_slow_watcher_total": float(hub.slow_watchers),
             "raftkv_backend_buffered_bytes": float(store.backend.queue.buffered_bytes),
             "raftkv_backend_no_space": float(member.quota.exceeded),
+            "raftkv_memory_no_space": float(member.quota.memory_full),
+            "raftkv_memory_required_bytes": float(member.memory_alarm.required_bytes),
+            "raftkv_index_bytes": float(member.memory_alarm.index.used_bytes),
+            "raftkv_index_history_bytes": float(member.memory_alarm.index.history_bytes),
             **member.space.metrics(),
         }
     )

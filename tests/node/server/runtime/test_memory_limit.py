@@ -6,6 +6,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from raftkv_node.server.runtime.memory_limit import (
@@ -128,3 +129,13 @@ def test_memory_budgets_keep_their_defaults_without_a_memory_limit() -> None:
     member = Monitored(0)
     member.measure(1 << 20)
     assert (member.budget, member.warnings) == (MemoryBudget(), [])
+
+
+@pytest.mark.parametrize(("started_mib", "expected_mib"), [(256, [256, 512, 512]), (128, [128, 128, 128])])
+def test_a_member_follows_the_limit_of_its_cgroup_unless_it_was_given_another(started_mib, expected_mib) -> None:
+    member, cgroup_mib, limits_mib = Monitored(started_mib << 20), iter((256, 512, 0)), []
+    member.monitor = MemoryMonitor(Mock(), lambda: 0, lambda: next(cgroup_mib) << 20)
+    for _ in expected_mib:
+        member.measure(0)
+        limits_mib.append(member.budget.limit_bytes >> 20)
+    assert limits_mib == expected_mib

@@ -27,6 +27,7 @@ class Leader:
     """The parts of a leader that `LogRetention` uses. Each log entry has 1 MiB, and a tick takes 100 ms."""
 
     installing = renaming = False
+    index_bytes = 0
 
     def __init__(self, database_bytes: int) -> None:
         self.db_size_in_use_bytes = database_bytes
@@ -128,6 +129,16 @@ def test_no_extra_log_is_retained_after_a_failed_transfer_or_for_an_unresponsive
         leader.members = {}
     leader.write(1)
     assert leader.kept_entries == RETAINED_ENTRIES
+
+
+def test_d34_the_log_is_retained_for_longer_while_a_receiver_may_be_loading_a_large_index() -> None:
+    leader = Leader(30 * GIB)
+    leader.index_bytes = GIB
+    leader.write(5000)
+    for silent_seconds, first_index in ((200, SNAPSHOT_INDEX + 1), (300, SNAPSHOT_INDEX + 5001 - RETAINED_ENTRIES)):
+        leader.acknowledged(SNAPSHOT_INDEX, 10 * silent_seconds)
+        leader.write(0)
+        assert leader.first_index == first_index
 
 
 def test_d14_startup_reclaims_no_log_entries_without_a_backend_or_during_a_snapshot_installation(
