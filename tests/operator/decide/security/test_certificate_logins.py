@@ -1,0 +1,111 @@
+"""A certificate identifies a declared user only if the manifest says so."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.certificates import pem
+from raftkv_operator.observe.interfaces import PODS, MemberError
+
+from tests.support.operator import crd_messages
+from tests.support.operator.auth import FakeAuth
+from tests.support.operator.certificates import secret_value
+from tests.support.operator.schema import _validate
+from tests.support.operator.world import World, sample
+
+SHOP = {"name": "shop", "roles": ["root"]}
+CHECKED = {"clientCertAuth": True}
+COMPANY = {**CHECKED, "issuerRef": {"name": "demo-ca"}}
+
+
+def running(**fields: Any) -> World:
+    world = World({**sample(1), **fields})
+    world.settle()
+    return world
+
+
+def edit(world: World, **fields: Any) -> None:
+    world.apply({**world.cluster["spec"], **fields})
+    world.settle()
+
+
+def test_the_default_users_require_a_password_before_client_cert_auth_is_set() -> None:
+    assert running().accounts.password_only == {"root", "app"}
+
+
+def test_the_manifest_allows_and_revokes_certificates_without_a_restart() -> None:
+    world = running(tls=CHECKED, auth={"users": [SHOP]})
+    pods = [pod["metadata"]["uid"] for pod in world.of(PODS)]
+    for is_allowed in (True, False, True):
+        edit(world, auth={"rootClientCertificate": is_allowed, "users": [{**SHOP, "clientCertificate": is_allowed}]})
+        assert world.accounts.password_only == (set() if is_allowed else {"root", "shop"})
+        assert (pem.subject(pem.read(secret_value(world, "demo-user-root"))[0]) == "CN=root") == is_allowed
+    assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
+
+
+def test_a_user_gets_no_role_while_a_certificate_could_identify_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    def reject(*_: object) -> None:
+        raise MemberError("UNAVAILABLE", "etcdserver: request timed out")
+
+    world = running(tls=CHECKED, auth={"enabled": True})
+    with monkeypatch.context() as patch:
+        patch.setattr(FakeAuth, "set_password_only", reject)
+        world.apply({**world.cluster["spec"], "auth": {"users": [SHOP]}})
+        loop = world.operator()
+        for _ in range(20):
+            world.step(loop)
+        assert "root" not in world.accounts.users["shop"] and world.condition("AuthEnforced")["status"] == "False"
+    world.settle()
+    assert "root" in world.accounts.users["shop"] and "shop" in world.accounts.password_only
+
+
+@pytest.mark.parametrize("auth", [{}, {"auth": {"managed": False}}], ids=["unset", "unmanaged"])
+def test_users_that_came_from_etcdctl_keep_their_certificates(auth: dict[str, Any]) -> None:
+    world = World({**sample(1), "tls": CHECKED, **auth})
+    world.accounts = FakeAuth(True, {"root": "old"}, {"root": ["root"], "alice": []})
+    world.settle()
+    assert world.accounts.password_only == set()
+
+
+def test_a_user_that_only_the_data_declares_keeps_the_certificate_in_its_secret() -> None:
+    world = running(tls=CHECKED, auth={"users": [{**SHOP, "clientCertificate": True}]})
+    world.apply({**sample(1), "tls": CHECKED})
+    world.settle()
+    assert world.accounts.password_only == {"root"}
+
+
+@pytest.mark.slow
+def test_l5_an_upgraded_cluster_with_an_external_ca_requires_passwords_once_it_is_finalized() -> None:
+    auth = {"rootClientCertificate": False, "users": [{**SHOP, "clientCertificate": True}, {"name": "other"}]}
+    world = running(version="0.9.0", tls=COMPANY, auth=auth)
+    edit(world, version="0.10.0")
+    assert world.accounts.password_only == set()
+    world.now += timedelta(hours=25)
+    world.settle()
+    assert world.accounts.password_only == {"root", "other"}
+    assert world.condition("Ready")["status"] == world.condition("AuthEnforced")["status"] == "True"
+    assert secret_value(world, "demo-user-shop") == secret_value(world, "demo-tls-client")
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_refused"),
+    [
+        ({"tls": COMPANY}, True),
+        ({"tls": {**CHECKED, "secretName": "a", "clientSecretName": "b"}, "auth": {"users": [SHOP]}}, True),
+        ({"tls": COMPANY, "auth": {"rootClientCertificate": False}}, False),
+        ({"tls": COMPANY, "auth": {"enabled": False}}, False),
+        ({"tls": COMPANY, "auth": {"managed": False}}, False),
+        ({"tls": {**COMPANY, "clientCertAuth": False}}, False),
+        ({"tls": CHECKED}, False),
+        ({}, False),
+    ],
+)
+def test_the_crd_refuses_an_upgrade_that_could_lock_out_a_certificate(fields: dict[str, Any], is_refused: bool) -> None:
+    unpinned = {"replicas": 3, **fields}
+    old, new = ({**unpinned, "version": version} for version in ("0.9.0", "0.10.0"))
+    recorded = {"identity": {"clusterID": "a1", "phase": "Opened", "nextNumber": 4, "defaults": {"version": "0.9.0"}}}
+    expected = [crd_messages.MESSAGE_CERTIFICATE_USERS] if is_refused else []
+    assert _validate(new, old, status={}) == _validate(new, unpinned, status=recorded) == expected
+    assert _validate(old, old, status={}) == _validate(new, new, status={}) == _validate(old, new, status={}) == []
