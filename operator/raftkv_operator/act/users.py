@@ -20,6 +20,8 @@ async def run_step(kube: Kube, namespace: str, members: Members, leader: str, pl
     elif step.kind == "DeleteSecret":
         meta = plan.deletions[step.name]
         await delete_protected(kube, SECRETS, namespace, meta["name"], meta["uid"])
+    elif step.kind in ("RequirePassword", "AllowCertificate"):
+        await members.set_password_only(leader, step.name, password_only=step.kind == "RequirePassword")
     else:
         # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await plan.login(members, leader, ROOT)
@@ -27,6 +29,8 @@ async def run_step(kube: Kube, namespace: str, members: Members, leader: str, pl
         await members.auth(leader, rpc, request, token if isinstance(token, str) else "")
         if step.kind in WITH_PASSWORD:
             plan.assigned[step.name] = plan.passwords[step.name]
+        if step.password_only:  # If this call is lost, the next pass repeats it before it grants any role.
+            await members.set_password_only(leader, step.name, password_only=True)
 
 
 def _call(step: Step, password: str) -> tuple[str, Any]:
@@ -57,5 +61,5 @@ def _call(step: Step, password: str) -> tuple[str, Any]:
             return "AuthEnable", rpc_pb2.AuthEnableRequest()
         case "Disable":
             return "AuthDisable", rpc_pb2.AuthDisableRequest()
-        case "WriteSecret" | "DeleteSecret":
+        case "WriteSecret" | "DeleteSecret" | "RequirePassword" | "AllowCertificate":
             raise AssertionError(f"{step.kind} is not a call of the Auth service")

@@ -5,14 +5,18 @@ The history checker judges their key-value and lease calls. They check locks and
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from contextlib import contextmanager
+from queue import SimpleQueue
+from typing import Any, NamedTuple
 
+import grpc
 from google.protobuf.message import Message
-from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2
+from raftkv_node.pb import admin_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store import errors
 
 from tests.faults.chaos.load import ALL, KEYS, LARGE, Client, Delete, Put, Range, Record, Session, Watcher
-from tests.faults.chaos.members import PASSWORD, ChaosCluster, retry_until
+from tests.faults.chaos.members import CALL_SECONDS, PASSWORD, ChaosCluster, ChaosMember, Metadata, retry_until
 from tests.support.combined.requests import Requests, next_page
 from tests.support.histories.checker import Contradiction
 from tests.support.histories.records import Outcome
@@ -32,6 +36,7 @@ MECHANISMS = (
     "lock",
     "permission change",
     "password change",
+    "revoked stream",
     "alarm disarmed",
     "response counters",
 )
@@ -76,6 +81,28 @@ def check_prefix_quota(timeline: Timeline, max_keys: int) -> None:
         keys += sum((kind == "put") - (old is not None) for kind, kv, old in changes if kv.key.startswith(QUOTA_PREFIX))
         if 0 < max_keys < keys:
             raise Contradiction("QUOTA_HOLDS", f"{keys} keys at revision {revision} exceed the quota of {max_keys}")
+
+
+class _Stream(NamedTuple):
+    requests: SimpleQueue[rpc_pb2.WatchRequest | None]
+    responses: Any
+
+
+@contextmanager
+def _quiet_stream(member: ChaosMember, token: Metadata) -> Iterator[_Stream | None]:
+    """Opens a watch stream without a watch. Yields None unless the member has accepted the token."""
+    requests: SimpleQueue[rpc_pb2.WatchRequest | None] = SimpleQueue()
+    requests.put(rpc_pb2.WatchRequest(create_request={"key": b"tenant"}))
+    with member.open_channel() as line:
+        responses = rpc_pb2_grpc.WatchStub(line).Watch(iter(requests.get, None), 3 * CALL_SECONDS, token)
+        try:
+            is_accepted = next(responses).cancel_reason.endswith(errors.PERMISSION.message)
+        except grpc.RpcError:
+            is_accepted = False
+        try:
+            yield _Stream(requests, responses) if is_accepted else None
+        finally:
+            requests.put(None)
 
 
 class ApiClient(Client):
@@ -164,16 +191,32 @@ class ApiClient(Client):
                 raise Contradiction("PERMISSIONS_HOLD", "a granted permission gives no access", operation)
 
     def _change_password(self) -> None:
-        """Checks that a token is rejected after its user's password was set, even to the same value."""
+        """Checks that a token and its stream are revoked when the user's password is set, even to the same value."""
         member = self._rng.choice(self._cluster.members)
         token = self._record.tokens.get((member.name, TENANT))
-        if not token or not self._call(rpc_pb2.AuthUserChangePasswordRequest(name=TENANT, password=PASSWORD)):
+        if not token:
             return
-        self._record.mechanisms.append("password change")
-        with Session(TENANT, self._record, TENANT, token).at(member) as tenant:
+        with Session(TENANT, self._record, TENANT, token).at(member) as tenant, _quiet_stream(member, token) as stream:
+            if not self._call(rpc_pb2.AuthUserChangePasswordRequest(name=TENANT, password=PASSWORD)):
+                return
+            self._record.mechanisms.append("password change")
             operation = tenant.call(Range(key=b"tenant"))
+            has_applied_change = operation.error == errors.INVALID_AUTH_TOKEN.message
+            if stream is not None and has_applied_change and not member.setup.previous_release:
+                self._require_closed(stream)
         if operation.outcome is Outcome.OK or operation.error == errors.PERMISSION.message:
             raise Contradiction("PERMISSIONS_HOLD", "a token is still valid after a password change", operation)
+
+    def _require_closed(self, stream: _Stream) -> None:
+        """Checks that a stream on a member that has applied a new password answers no further request."""
+        stream.requests.put(rpc_pb2.WatchRequest(create_request={"key": b"tenant"}))
+        try:
+            response = next(stream.responses)
+        except grpc.RpcError as error:
+            if error.details() == errors.INVALID_AUTH_TOKEN.message:
+                self._record.mechanisms.append("revoked stream")
+        else:
+            raise Contradiction("PERMISSIONS_HOLD", f"a stream of a revoked login has responded with {response}")
 
 
 class Administrator(Client):

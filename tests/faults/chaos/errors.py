@@ -143,10 +143,12 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] 
     )
     disconnected = failure.code is StatusCode.UNKNOWN and message.startswith("Stream removed")  # from gRPC itself
     unavailable = disconnected or (failure.code is StatusCode.UNAVAILABLE and not premature)
+    # Root's password never changes, so no fault explains the rejection of its lasting token.
+    is_lost_login = epoch.lasting_tokens and failure.user == "root" and message == errors.INVALID_AUTH_TOKEN.message
     causes = {
         "state of the store": message in STATE_ERRORS,
         "expired lock session": failure.rpc == "Lock" and message == SESSION_EXPIRED.message,
-        "outdated token": epoch.auth and message in LOGIN_REQUIRED,
+        "outdated token": epoch.auth and message in LOGIN_REQUIRED and not is_lost_login,
         "permissions": failure.user != "root" and message == errors.PERMISSION.message,
         "prefix quota": epoch.prefix_quota_keys and message.startswith(QUOTA_EXCEEDED),
         "database quota": epoch.database_quota_mib and no_space,
