@@ -16,8 +16,8 @@ from benchmarks.operator_cost import Requests, Size, bench, edits, marginal, mea
 
 CLUSTERS = 3
 EDITS = 6
-REQUESTS_PER_EDIT = 36
-"""Two uncached reads of 16 requests each (before and after the action), plus the status and Events."""
+REQUESTS_PER_EDIT = 38
+"""Two uncached reads of 17 requests each (before and after the action), plus the status and Events."""
 REQUESTS_AT_REST = 7
 """The limit for the whole idle operator, which allows one reconnect for each of kopf's watches."""
 REST_SECONDS = 25.0

@@ -228,6 +228,7 @@ class MemberClient:
             level_waits_for=answer.level_waits_for,
             level_rises_in_seconds=answer.level_rises_in_seconds,
             quotas=tuple(Quota(q.prefix, q.max_bytes, q.max_keys, q.declared) for q in answer.quotas),
+            password_only_users=frozenset(answer.password_only_users),
         )
 
     async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
@@ -289,6 +290,10 @@ class MemberClient:
             cluster_deleted=retirement.cluster_deleted,
         )
         await self._admin("Retire", address, request)
+
+    async def set_password_only(self, address: str, user: str, *, password_only: bool) -> None:
+        """Sets whether a user must log in with a password, so that no certificate identifies that user."""
+        await self._admin("SetPasswordOnly", address, pb.SetPasswordOnlyRequest(user=user, password_only=password_only))
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
         """Calls the method ``rpc`` of etcd's Auth service.

@@ -234,6 +234,8 @@ class Configuration:
     """The rest of the rollback period. 0 if the period is not running."""
     quotas: tuple[Quota, ...] = ()
     """The quotas in force, ordered by prefix."""
+    password_only_users: frozenset[str] = frozenset()
+    """The users whom no client certificate identifies."""
 
     def member(self, member_id: int) -> MemberState | None:
         """Returns the member with this ID, or None if it is not in the configuration."""

@@ -177,6 +177,9 @@ class Members(Protocol):
     async def delete_quota(self, address: str, prefix: bytes) -> None:
         """Deletes the quota of a prefix, if it has one."""
 
+    async def set_password_only(self, address: str, user: str, *, password_only: bool) -> None:
+        """Sets whether a user must log in with a password, so that no certificate identifies that user."""
+
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
         """Calls the method ``rpc`` of etcd's Auth service.
 

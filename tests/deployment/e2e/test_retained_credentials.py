@@ -10,7 +10,15 @@ from tests.deployment.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
-SECRETS = ("kept-tls-ca", "kept-tls", "kept-tls-client", "kept-tls-peer", "kept-user-app", "kept-user-root")
+SECRETS = (
+    "kept-tls-ca",
+    "kept-tls",
+    "kept-tls-client",
+    "kept-tls-peer",
+    "kept-token-key",
+    "kept-user-app",
+    "kept-user-root",
+)
 
 
 def test_clients_keep_their_credentials_until_the_disks_are_deleted(kubectl, new_cluster):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import grpc
@@ -27,11 +28,17 @@ def test_an_application_connects_with_its_secret(kubectl: Kubectl, new_cluster: 
     with trial.under_more_writes(connect=client_of(kubectl, "users", "root")):
         with client_of(kubectl, "users", "shop")(service_address(kubectl, "users")) as channel:
             put = rpc_pb2_grpc.KVStub(channel).Put
-            assert _error(put, rpc_pb2.PutRequest(key=b"shop/1")) == ""
+            assert _error(put, own_key := rpc_pb2.PutRequest(key=b"shop/1")) == ""
             assert "permission denied" in _error(put, rpc_pb2.PutRequest(key=b"stock/1"))
+            login = rpc_pb2.AuthenticateRequest(
+                name="shop", password=secret_data(kubectl, "users-user-shop")["password"]
+            )
+            token = rpc_pb2_grpc.AuthStub(channel).Authenticate(login, timeout=30).token
         # The operator can still transfer leadership and restart members when authentication is enabled.
         trial.patch({"options": {"maxTxnOperations": 200}})
         trial.wait("restarts", trial.matches_spec)
+        with tls_client(kubectl, "users")(service_address(kubectl, "users")) as channel:
+            assert _error(partial(rpc_pb2_grpc.KVStub(channel).Put, metadata=[("token", token)]), own_key) == ""
     assert secret_data(kubectl, "users-user-shop")["password"].decode() not in str(kubectl.get("rkv", "users"))
     assert not kubectl.run("get", "secret", "users-user-app", "--ignore-not-found"), "spec.auth replaces the default"
 
@@ -69,6 +76,8 @@ def test_a_cluster_with_mistakes_in_its_spec_never_serves_an_anonymous_client(
         assert "token" in _error(admin_pb2_grpc.AdminStub(channel).Describe, admin_pb2.DescribeRequest())
         trial.patch({"auth": {"roles": [], "users": [shop]}})
         trial.wait("the role's deletion", lambda: "permission denied" in _error(put, own_key))
+        trial.patch({"auth": {"users": [{**shop, "roles": [], "clientCertificate": False}]}})
+        trial.wait("the certificate's revocation", lambda: "user name is empty" in _error(put, own_key))
     assert not kubectl.run("get", "secret", "closed-user-bad", "--ignore-not-found")
     trial.patch({"auth": {"rootPasswordSecretName": "../missing"}})
     trial.remove()

@@ -62,6 +62,8 @@ class Epoch:
     rounds: int = 2
     tls: bool = False
     auth: bool = False
+    lasting_tokens: bool = False
+    """Tokens last as long as their password, as under the operator. Requires `auth`, and no previous release."""
     prefix_quota_keys: int = 0
     database_quota_mib: int = 0
     round_trip_ms: int = 0
@@ -108,6 +110,7 @@ class Epoch:
             "previous release": any(one.previous_release for one in self.members),
             "single member": len(self.members) == 1,
             "TLS": self.tls,
+            "lasting tokens": self.lasting_tokens,
             "long round trips": bool(self.round_trip_ms),
             "default waits": self.default_waits and len(self.members) > 1,
             "archive": self.archive,
@@ -134,10 +137,12 @@ def draw_epoch(seed: int, number: int, has_previous_release: bool) -> Epoch:
     previous = rng.randint(1, max(1, size - 1)) * (peers == "mixed releases" and has_previous_release)
     quota_mib, backlog_mib = deal("data", (8, 1), (0, 8), (0, 50))
     archive, source_restored = deal("archive", (False, False), (True, False), (True, True))
+    login = deal("auth", "", "", "simple", "lasting", "lasting")
     return Epoch(
         members=tuple(_draw_member(rng, place < previous) for place in range(size)),
         tls=deal("tls", False, True),
-        auth=deal("auth", False, True),
+        auth=bool(login),
+        lasting_tokens=login == "lasting" and not previous,
         prefix_quota_keys=deal("prefix quota", 0, 4),
         database_quota_mib=quota_mib,
         round_trip_ms=rng.randint(300, 450) if peers == "distant" else 0,

@@ -33,7 +33,7 @@ from tests.faults.chaos.disks import Disk
 from tests.faults.chaos.links import Links, link_host, listen_host
 from tests.support.polling import wait_until
 from tests.support.server.processes import NodeProcess, channel, free_ports
-from tests.support.server.users import Service
+from tests.support.server.users import Service, lasting_tokens
 from tools.releases import PREVIOUS, program
 
 MAX_MEMBERS = 60
@@ -284,6 +284,8 @@ class ChaosCluster:
             member.ring.mkdir(parents=True)
             member.arguments += [f"--adr-path={member.ring}", f"--adr-size={setup.buffer_mib}Mi"]
             member.arguments += [f"--adr-medium={setup.medium}"]
+        if self.epoch.lasting_tokens:
+            member.arguments += [f"--auth-token={lasting_tokens(self.root / 'token-key')}"]
         if setup.wal_dir:
             member.arguments += [f"--wal-dir={folder / 'wal'}"]
         if setup.audit_log:

@@ -12,6 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -68,9 +69,8 @@ def test_a_minute_of_faults_causes_no_data_loss_or_inconsistency() -> None:
         MemberSetup(Medium.LOCAL_DISK, audit_log=True, flags=checks),
         MemberSetup(Medium.DISK, wal_dir=True, probed=True, thresholds=thresholds.draw(random.Random(seed), 1.0)),
     )
-    epochs = (
-        Epoch(members, tls=True, auth=True, prefix_quota_keys=4, archive=True, encrypted=True, replica="cutover"),
-    )
+    epoch = Epoch(members, tls=True, auth=True, lasting_tokens=True, prefix_quota_keys=4)
+    epochs = (replace(epoch, archive=True, encrypted=True, replica="cutover"),)
     kinds = frozenset(Kind) - LARGE_VALUE_KINDS - {Kind.DISPUTE}  # They take too long here. `make chaos` injects them.
     totals = run(Settings(seed, epochs=epochs, round_seconds=18.0, only=kinds, disks=not NO_DISKS, calm_seconds=0))
     assert not totals.findings, f"seed {seed}:\n{table(totals)}\n" + "\n".join(totals.findings)

@@ -14,7 +14,7 @@ def test_a_follower_confirms_the_quorum_for_a_lease_query_only_to_check_a_token(
         if has_users:
             stage.enable_auth(node)
             login = stage.call(node, Method.AUTHENTICATE, rpc_pb2.AuthenticateRequest(name="root", password="secret"))
-            stage._load.tokens["root"] = (login.response.token.encode(), login.sent_at, (0, 0))
+            stage._load.tokens["root"] = (login.response.token.encode(), login.sent_at, (0, 0), 0)
         stage.wait(1)
         before = [sum(one.member.metrics.read_index.counts) for one in (node, stage.leader)]
         assert stage.call(node, Method.LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=1)).response.TTL == -1

@@ -110,6 +110,9 @@ def test_naming_the_version_of_an_unpinned_cluster_is_checked_against_its_record
     assert api.call("PATCH", f"{clusters}/unpinned/status", {"status": {"identity": identity}})[0] == 200
     assert refusal(replicas=5) == refusal(version="0.9.0") == ""
     assert crd_messages.MESSAGE_DIGEST in refusal(version="0.9.1")
+    company = {"version": "0.10.0", "image": None, "tls": {"clientCertAuth": True, "issuerRef": {"name": "company"}}}
+    assert crd_messages.MESSAGE_CERTIFICATE_USERS in refusal(**company)
+    assert refusal(**company, auth={"rootClientCertificate": False}) == ""
 
 
 @pytest.mark.skipif(missing_prerequisite() is not None, reason=missing_prerequisite() or "")

@@ -6,6 +6,7 @@ import asyncio
 import base64
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any, cast
 from unittest.mock import AsyncMock
 
@@ -17,7 +18,7 @@ from raftkv_operator.api.auth import Auth, Permission, Step
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.compare.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReader
+from raftkv_operator.compare.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, AuthPlan, UserReader
 from raftkv_operator.decide.security.users import MARKER_ROLE, AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, KubeError, MemberError, Members
 from raftkv_operator.resources.common import Owner
@@ -69,6 +70,25 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     (folder / "token").write_text("admin")
     with cluster(folder, 1, "disk", ("--admin-token-file", str(folder / "token"))) as made:
         yield made
+
+
+def test_a_real_member_reports_the_users_that_require_a_password(tmp_path: Path) -> None:
+    async def scenario(address: str) -> None:
+        channels, plan = Channels(), AuthPlan(passwords={"shop": "pw"})
+        members = channels.for_cluster("admin")
+        try:
+            for step, expected in (
+                (Step("AddUser", "shop", password_only=True), {"shop"}),
+                (Step("AllowCertificate", "shop"), set()),
+                (Step("RequirePassword", "shop"), {"shop"}),
+            ):
+                await run_step(World().kube, "default", members, address, plan, step)
+                assert (await members.configuration(address)).password_only_users == expected
+        finally:
+            await channels.close()
+
+    with cluster(tmp_path, 1, "disk", ("--bcrypt-cost=4",)) as made:
+        asyncio.run(scenario(made.members[0].endpoint))
 
 
 def test_users_are_reconciled_on_a_real_member_and_can_log_in_with_their_secret(node: Cluster) -> None:

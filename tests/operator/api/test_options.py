@@ -140,7 +140,7 @@ def test_operator_managed_flags_are_rejected_in_extra_args_for_every_member_vers
         (["--corrupt-check-time"], "0.2.0", "but is empty"),
         (["--pre-vote"], "0.1.0", ""),
         (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.5.0", "higher than --tls-max-version"),
-        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens require key files"),
+        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "tokens last as long as their password"),
         (["--client-tls=url"], "0.2.0", "--client-tls is not allowed. Set tls.clients"),
         (["--peer-tls=both"], "0.11.0", "--peer-tls is not allowed. Set tls"),
     ],

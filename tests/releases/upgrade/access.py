@@ -12,6 +12,7 @@ from typing import Any
 
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_operator.api.access import DEFAULT_AUTH
 from raftkv_operator.api.constants import PEER_PORT
 
 from tests.deployment.e2e.kube import CLIENT_PORT, member_pods, service_address
@@ -41,6 +42,8 @@ class Access:
     """Clients that may not read `_READ`, by description."""
     workload: Mapping[str, bytes] | None = None
     """The Secret of an unrelated workload whose certificate is from the members' CA."""
+    upgrade_step: dict[str, Any] = field(default_factory=dict)
+    """The fields that the changelog tells this cluster's owner to set together with the version."""
 
     def __post_init__(self) -> None:
         self._before = self._users()
@@ -127,6 +130,7 @@ def with_company_certificates(trial: Trial) -> Access:
         "clientSecretName": "my-clients",
         "clientCertAuth": True,
     }
+    trial.resource["spec"]["auth"] = DEFAULT_AUTH
     trial.create()
     trust = {"ca.crt": decoded(company)["ca.crt"]}
     strangers = {
@@ -137,7 +141,8 @@ def with_company_certificates(trial: Trial) -> Access:
     # By default, cert-manager's certificates have no extended key usage.
     workload = decoded(certificate("workload", company))
     strangers["another workload of the company"] = over_tls(workload, host)
-    return Access(trial, client_of(kubectl, trial.name, "root"), client_of(kubectl, trial.name), strangers, workload)
+    clients = client_of(kubectl, trial.name, "root"), client_of(kubectl, trial.name)
+    return Access(trial, *clients, strangers, workload, {"auth": {"rootClientCertificate": False}})
 
 
 CLUSTERS = (by_default, with_company_certificates)

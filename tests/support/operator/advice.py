@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 import yaml
+from raftkv_operator.api.options import RELEASE
 
 
 class Advice(NamedTuple):
@@ -35,6 +36,13 @@ ADVICE = [
         "have no effect while auth.managed", f"auth: {{managed: false, {_APP}}}", f"auth: {{managed: true, {_APP}}}"
     ),
     Advice("image.digest still pins", f"paused: true, version: 9.9.9, {_DIGEST}", "", f"paused: true, {_DIGEST}"),
+    # No issuer exists here. tests/releases/upgrade/access.py follows this advice with a company's certificates.
+    Advice(
+        "a certificate identifies a declared user",
+        f"paused: true, version: {RELEASE}, tls: {{clientCertAuth: true, issuerRef: {{name: company}}}}",
+        f"version: {RELEASE}, auth: {{rootClientCertificate: false, {_APP}}}",
+        "paused: true, version: 0.9.0",
+    ),
     Advice(
         "recovery: set either",
         "recovery: {clusterID: '00000000000000a1', member: demo-1, backTo: {backup: first}}",

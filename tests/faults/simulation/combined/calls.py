@@ -39,6 +39,8 @@ class Call:
     """Time at which the call's token was requested. 0 if it has none, or if the member had not enabled auth yet."""
     login_indexes: tuple[int, int] = (0, 0)
     """The committed index when the call's token was requested, and when it was returned."""
+    token_member: int = 0
+    """The only member that knows the call's token, because it could not replicate the login. 0 for other tokens."""
     auth_revision: int = 0
     """The auth revision of the member when the call was sent."""
     on_end: Callable[[], None] = lambda: None

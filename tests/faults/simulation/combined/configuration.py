@@ -70,6 +70,11 @@ def combined(rng: random.Random) -> Setup:
     return dataclasses.replace(setup, faults=faults, default_waits=rng.random() < DEFAULT_WAITS_SHARE)
 
 
+def _lasting_tokens(shared_directory: Path) -> str:
+    (key := shared_directory / "token-key").write_text("k" * 32)
+    return f"jwt,sign-method=HS256,priv-key={key},ttl=password"
+
+
 class Features:
     """The choices that apply to the whole cluster."""
 
@@ -78,6 +83,7 @@ class Features:
         self._setup = setup
         self.thresholds = thresholds.draw(rng)
         self.has_users = rng.random() < 0.4
+        self.has_lasting_tokens = self.has_users and random.Random(f"{setup.features_seed} tokens").random() < 0.5
         self.quota_bytes = rng.choice((0, 0, 0, 64 * MIB, 256 * MIB))
         self.auto_compacts = rng.random() < 0.2
         self.compacts_when_full = setup.features_seed % 3 > 0
@@ -119,6 +125,7 @@ class Features:
             *(["--auto-compaction-retention=5s"] if self.auto_compacts else []),
             f"--auto-compaction-when-full={self.compacts_when_full}",
             f"--scrub-interval={10 + member}s",
+            *([f"--auth-token={_lasting_tokens(directory.parent)}"] if self.has_lasting_tokens else []),
             *media[self.medium_of(member)],
             *(flag for flags in optional if rng.random() < 0.5 for flag in flags),
         ]

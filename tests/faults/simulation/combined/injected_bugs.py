@@ -11,6 +11,7 @@ from raftkv_node.server.consensus.storage_stall import StorageStall
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.member.left_behind import LeftBehindDetector
 from raftkv_node.server.node.node import Node
+from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.server.streams import chunked_ranges
 from raftkv_node.store.reads import hash_kv
 
@@ -57,4 +58,5 @@ BUGS = [
         first_seed=665,
     ),
     bug("a starting member rejects calls", {Node: {"is_about_to_serve": lambda _: False}}, "UNEXPLAINED_ERROR"),
+    bug("streams outlast their login", {Frontend: {"set_login": lambda *_: None}}, "TOKEN_IS_VALID", first_seed=29),
 ]

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, auth_pb2, lock_pb2, rpc_pb2
 from raftkv_node.store import errors
+from raftkv_node.store.auth.sessions import hash_token
 
 from tests.faults.simulation.combined.calls import Call
 from tests.faults.simulation.combined.configuration import GUEST, MAX_REQUEST_BYTES
@@ -45,8 +46,8 @@ class Load:
         self._rng = random.Random(f"{world.seed} load")
         self._requests = Requests(self._rng, "v", KEYS, MAX_REQUEST_BYTES // 3)
         self._is_ready = not world.features.has_users
-        self.tokens: dict[str, tuple[bytes, int, tuple[int, int]]] = {}
-        """Each user's token, the time at which it was requested, and its `Call.login_indexes`."""
+        self.tokens: dict[str, tuple[bytes, int, tuple[int, int], int]] = {}
+        """Each user's token, with its `Call.logged_in_at`, `Call.login_indexes` and `Call.token_member`."""
         self._logged_out = ["root", GUEST] if world.features.has_users else []
         optional: dict[Callable[[], Steps], float] = {
             self._burst: 1,
@@ -76,6 +77,11 @@ class Load:
         """Schedules a login if the call's token was rejected."""
         if call.error == errors.INVALID_AUTH_TOKEN.message and call.user not in self._logged_out:
             self._logged_out.append(call.user)
+
+    def is_replicated(self, login: Call) -> bool:
+        """Returns whether a successful login has written its token to the log."""
+        sessions = self._world.checks.reference.accounts.sessions
+        return bool(sessions.user_of(hash_token(login.response.token.encode())))
 
     def _repeat(self, activity: Callable[[], Steps]) -> Steps:
         while True:
@@ -156,6 +162,9 @@ class Load:
 
     def _watch(self) -> Steps:
         rng = self._rng
+        if self._world.features.has_lasting_tokens and rng.random() < 0.5:
+            yield call_of(rpc_pb2.WatchRequest(create_request={"key": GUEST_KEY}), user=GUEST, timeout=self._up_to(10))
+            return
         key, end = rng.choice(
             ((b"\0", b"\0"), (PREFIX, PREFIX_END), sorted(rng.sample(KEYS, 2)), (rng.choice(KEYS), b""))
         )
@@ -234,6 +243,7 @@ class Load:
                         login.response.token.encode(),
                         login.sent_at,
                         (login.index, self._world.checks.index),
+                        0 if self._world.features.has_lasting_tokens or self.is_replicated(login) else login.member,
                     )
                     self._logged_out.remove(user)
             self._is_ready = self._is_ready or not self._logged_out
@@ -250,3 +260,5 @@ class Load:
         if rng.random() < 0.15:  # Even an unchanged password invalidates the tokens.
             calls += [call_of(rpc_pb2.AuthUserChangePasswordRequest(name=GUEST, password=PASSWORD)), self._put()]
         yield calls
+        if self._world.features.has_lasting_tokens:  # The watches of a revoked login must not receive this event.
+            yield call_of(rpc_pb2.PutRequest(key=GUEST_KEY, value=self._value()))

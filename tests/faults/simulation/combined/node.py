@@ -21,6 +21,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config.loading import parse_arguments
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.raft.messages import Message
+from raftkv_node.server.auth.signed_tokens import SignedTokens
 from raftkv_node.server.datadir.damage import DamageMarker, read_marker, write_marker
 from raftkv_node.server.datadir.dispute import REPLACE_FILE
 from raftkv_node.server.integrity.divergence.disputes import DataRejected
@@ -83,7 +84,7 @@ class CombinedNode(LeaseNode):
     """The latest time at which open calls may have filled a queue that the memory limit bounds."""
     started_at = 0
     reloaded_at = 0
-    """The latest restart or snapshot transfer. Both lose tokens and the pins of running reads."""
+    """The latest restart or snapshot transfer. Both lose simple tokens and the pins of running reads."""
 
     def configure(self) -> NodeConfig:
         self.medium = self.world.features.medium_of(self.id)
@@ -124,6 +125,7 @@ class CombinedNode(LeaseNode):
                 self._initial_configuration,
                 self.engine,
                 logger,
+                signer=SignedTokens(config.auth_token) if config.auth_token.method else None,
                 audit_output=audit,
                 environment=environment,
             )

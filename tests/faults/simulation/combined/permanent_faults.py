@@ -153,7 +153,7 @@ class PermanentFaults:
 
     def _probe(self, node: CombinedNode) -> None:
         """Sends a write that neither a quota nor an outdated token can prevent."""
-        if self._world.checks.reference.accounts.enabled:
+        if self._world.checks.reference.accounts.enabled and not self._world.features.has_lasting_tokens:
             call = call_of(rpc_pb2.AuthenticateRequest(name="root", password=PASSWORD), user="")
         else:
             call = call_of(rpc_pb2.DeleteRangeRequest(key=b"probe"))
@@ -162,6 +162,8 @@ class PermanentFaults:
 
     def finished(self, call: Call) -> None:
         is_acknowledged_write = call.method in WRITES and not call.error and not is_read(call)
+        if is_acknowledged_write and call.method == Method.AUTHENTICATE:
+            is_acknowledged_write = self._world._load.is_replicated(call)
         if is_acknowledged_write and self._world.nodes[call.member] in self._core:
             self._served_at = self._world.now
 

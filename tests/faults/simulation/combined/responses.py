@@ -102,6 +102,13 @@ class ResponseChecks:
         rejected.error = reason.rpartition(" desc = ")[2]
         self._require("UNEXPLAINED_ERROR", self._state_behind(rejected) == "the users", rejected)
 
+    def check_events(self, call: Call, response: rpc_pb2.WatchResponse) -> None:
+        """Raises `Violation` if a watch receives an event that follows the revocation of its login."""
+        if call.user == GUEST and response.events:
+            revoked_at = self._password_changes_after(call.login_indexes[1])
+            is_current = not revoked_at or response.events[-1].kv.mod_revision <= revoked_at[0]
+            self._require("TOKEN_IS_VALID", is_current, call)
+
     def _require(self, rule: str, holds: bool, call: Call, expected: object = None) -> None:
         if not holds:
             detail = "" if expected is None else f", expected {brief(expected)}"
@@ -252,10 +259,14 @@ class ResponseChecks:
 
     def _is_auth_outcome(self, call: Call) -> bool:
         if call.error == errors.PERMISSION.message:
-            return call.user == GUEST and False in self._guest_permissions(call)
+            # A watch is authorized by its member's state, which may lag.
+            return call.user == GUEST and (call.method == Method.WATCH or False in self._guest_permissions(call))
         if call.error == errors.INVALID_AUTH_TOKEN.message:
             is_revoked = call.user == GUEST and bool(self._password_changes_after(call.login_indexes[0]))
-            return is_revoked or call.logged_in_at <= self._world.nodes[call.member].reloaded_at
+            if self._world.features.has_lasting_tokens:
+                return is_revoked
+            is_unknown = call.token_member not in (0, call.member)
+            return is_revoked or is_unknown or call.logged_in_at <= self._world.nodes[call.member].reloaded_at
         if call.error in _texts(errors.USER_EMPTY, AUTH_REQUIRED):
             return not call.logged_in_at
         if call.error == errors.AUTH_OLD_REVISION.message:

@@ -6,9 +6,11 @@ from collections import deque
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
+from raftkv_node.store.errors import PERMISSION
 
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.combined.calls import Call, brief
+from tests.faults.simulation.combined.configuration import GUEST
 from tests.support.store.model import Model
 
 FILTERS = {"put": rpc_pb2.WatchCreateRequest.NOPUT, "delete": rpc_pb2.WatchCreateRequest.NODELETE}
@@ -34,7 +36,8 @@ class WatchCheck:
         if response.canceled:
             self.is_active = False
             is_compacted = self._next_revision <= response.compact_revision <= self._model.compacted
-            self._require(response.created or is_compacted, "was cancelled", response)
+            is_denied = self._call.user == GUEST and response.cancel_reason.endswith(PERMISSION.message)
+            self._require(response.created or is_compacted or is_denied, "was cancelled", response)
         elif response.created:
             self.is_active = True
             self._next_revision = self._next_revision or response.header.revision + 1

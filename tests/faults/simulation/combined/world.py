@@ -36,6 +36,7 @@ from raftkv_node.server.services.corruption import STARTUP_WAIT_SECONDS
 from raftkv_node.server.snapshots import admin_reads, receiver, sender
 from raftkv_node.store.backend import snapshot
 from raftkv_node.store.backend.scrub import find_damage
+from raftkv_node.store.errors import INVALID_AUTH_TOKEN
 from raftkv_node.store.store import Store
 
 from tests.faults.simulation.combined.calls import CONNECTION_LOST, DEADLINE_EXCEEDED, SECOND, Call
@@ -84,7 +85,7 @@ COMBINED_RUNS = "combined runs"
 WAIT_FOR_VOTERS = "default wait for unreachable voters"
 MECHANISMS = (
     *coverage.PROBES,
-    "volumes fill together",
+    *("volumes fill together", "revoked watch"),
     LEFT_BEHIND,
     *("deleted files", "dispute", "rejected data", ALL_DISK_FAULTS),
     *DAMAGE_MECHANISMS,
@@ -188,7 +189,9 @@ class CombinedWorld(LeaseWorld):
         model, accounts = self.checks.model, node.member.store.accounts
         call.number, call.member, call.sent_at = self.next_request, node.id, self.now
         call.revision, call.compacted, call.index = model.revision, model.compacted, self.checks.index
-        token, logged_in_at, call.login_indexes = self._load.tokens.get(call.user, (None, 0, (0, 0)))
+        token, logged_in_at, call.login_indexes, call.token_member = self._load.tokens.get(
+            call.user, (None, 0, (0, 0), 0)
+        )
         call.logged_in_at, call.auth_revision = logged_in_at if accounts.enabled else 0, accounts.revision
         self._open_calls[call.number] = call
         if call.method == Method.WATCH:
@@ -223,6 +226,7 @@ class CombinedWorld(LeaseWorld):
         if call.method == Method.WATCH:
             if response.created and response.canceled:
                 self._responses.check_rejected_watch(call, response.cancel_reason)
+            self._responses.check_events(call, response)
             self._watches[call.number].receive(response)
             self.checks.count("watch events compared", len(response.events))
         else:
@@ -237,6 +241,8 @@ class CombinedWorld(LeaseWorld):
             self._renewed_at[call.request.ID] = self.now
         self.checks.count("calls that had to be served", self.must_serve(call))
         self.coverage.ran("lock", call.method == Method.LOCK and not error)
+        is_revoked = call.method == Method.WATCH and error == INVALID_AUTH_TOKEN.message
+        self.coverage.ran("revoked watch", is_revoked and self.features.has_lasting_tokens)
         self.coverage.ran("prefix quota", "quota exceeded" in error)
         self._responses.check(call)
         self._load.finished(call)

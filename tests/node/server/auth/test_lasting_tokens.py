@@ -160,6 +160,20 @@ def test_a_login_is_checked_again_if_the_password_is_set_during_its_check(steppe
                 log_in(stepped)
 
 
+@pytest.mark.interpreted("a fake engine")
+def test_a_client_cannot_revive_a_token_by_sending_the_old_password_hash(stepped: SteppedNode) -> None:
+    accounts, token = stepped.member.store.accounts, stepped.node._token_signer.proof_of(log_in(stepped))
+    stored = accounts.users["root"].password.decode()
+    accounts.enabled = False
+    for password in ("pw", ""):
+        fields = {"name": "root", "password": password, "hashedPassword": stored}
+        answer_to(stepped, Method.USER_CHANGE_PASSWORD, **fields)
+        assert identified_user(accounts, token) == ""
+        answer_to(stepped, Method.USER_DELETE, name="root")
+        answer_to(stepped, Method.USER_ADD, **fields)
+        assert identified_user(accounts, token) == ""
+
+
 # -- in a cluster ------------------------------------------------------------------------------------------------------
 
 

@@ -6,6 +6,7 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
+from raftkv_node.releases import FIRST_RELEASE
 from raftkv_operator.certificates import pem
 from raftkv_operator.observe.interfaces import PODS, MemberError
 
@@ -13,11 +14,19 @@ from tests.support.operator import crd_messages
 from tests.support.operator.auth import FakeAuth
 from tests.support.operator.certificates import secret_value
 from tests.support.operator.schema import _validate
+from tests.support.operator.tls_world import TlsWorld, recipe
 from tests.support.operator.world import World, sample
 
 SHOP = {"name": "shop", "roles": ["root"]}
 CHECKED = {"clientCertAuth": True}
 COMPANY = {**CHECKED, "issuerRef": {"name": "demo-ca"}}
+
+
+@pytest.fixture(autouse=True)
+def _real_feature_levels(monkeypatch: pytest.MonkeyPatch) -> None:
+    """By default, the model gives level 5 only to a future release, so that other tests can return to 0.9.0."""
+    for module in ("world", "fakes"):
+        monkeypatch.setattr(f"tests.support.operator.{module}.FIRST_OF_LEVEL", tuple(FIRST_RELEASE.values()))
 
 
 def running(**fields: Any) -> World:
@@ -31,8 +40,49 @@ def edit(world: World, **fields: Any) -> None:
     world.settle()
 
 
+def finalize(world: World) -> None:
+    world.now += timedelta(hours=25)
+    loop = world.settle()
+    for _ in range(5):
+        world.step(loop)
+    world.settle(loop)
+    assert world.status["featureLevel"] == 5
+
+
+def test_an_upgrade_changes_no_user_until_client_cert_auth_is_set_and_then_before_any_restart() -> None:
+    world = running(version="0.9.0")
+    edit(world, version="0.10.0")
+    finalize(world)
+    assert world.accounts.password_only == set()
+    pods, loop = [pod["metadata"]["uid"] for pod in world.of(PODS)], world.operator()
+    world.apply({**world.cluster["spec"], "tls": CHECKED})
+    for _ in range(20):
+        world.step(loop)
+        is_restarted = [pod["metadata"]["uid"] for pod in world.of(PODS)] != pods
+        assert not is_restarted or world.accounts.password_only == {"root", "app"}
+    assert is_restarted
+
+
 def test_the_default_users_require_a_password_before_client_cert_auth_is_set() -> None:
     assert running().accounts.password_only == {"root", "app"}
+
+
+def test_a_user_named_like_the_shared_client_certificate_requires_a_password_and_is_not_reported() -> None:
+    world = running(tls=CHECKED, auth={"users": [{"name": "demo-client", "roles": ["root"]}]})
+    assert "demo-client" in world.accounts.password_only
+    assert "SharedCertificateUser" not in str(world.status["conditions"])
+
+
+def test_a_restored_cluster_opens_only_after_its_declared_users_require_a_password() -> None:
+    world = World({**sample(1), "tls": CHECKED, "auth": {"users": [SHOP]}})
+    world.accounts = running(version="0.9.0", auth={"users": [SHOP]}).accounts
+    assert world.accounts.password_only == set()
+    loop = world.operator()
+    for _ in range(70):
+        world.step(loop)
+        if any(raft.settings.opened for raft in world.clusters.values()):
+            break
+    assert world.accounts.enabled and world.accounts.password_only == {"root", "shop"}
 
 
 def test_the_manifest_allows_and_revokes_certificates_without_a_restart() -> None:
@@ -56,7 +106,7 @@ def test_a_user_gets_no_role_while_a_certificate_could_identify_it(monkeypatch: 
         loop = world.operator()
         for _ in range(20):
             world.step(loop)
-        assert "root" not in world.accounts.users["shop"] and world.condition("AuthEnforced")["status"] == "False"
+        assert "root" not in world.accounts.users["shop"] and "Requiring a password" in world.status["message"]
     world.settle()
     assert "root" in world.accounts.users["shop"] and "shop" in world.accounts.password_only
 
@@ -79,11 +129,15 @@ def test_a_user_that_only_the_data_declares_keeps_the_certificate_in_its_secret(
 @pytest.mark.slow
 def test_l5_an_upgraded_cluster_with_an_external_ca_requires_passwords_once_it_is_finalized() -> None:
     auth = {"rootClientCertificate": False, "users": [{**SHOP, "clientCertificate": True}, {"name": "other"}]}
-    world = running(version="0.9.0", tls=COMPANY, auth=auth)
+    world = TlsWorld()
+    world.install(*recipe().values())
+    world.apply(
+        {**sample(1), "version": "0.9.0", "tls": {**COMPANY, "privateKey": {"algorithm": "ECDSA"}}, "auth": auth}
+    )
+    world.settle()
     edit(world, version="0.10.0")
     assert world.accounts.password_only == set()
-    world.now += timedelta(hours=25)
-    world.settle()
+    finalize(world)
     assert world.accounts.password_only == {"root", "other"}
     assert world.condition("Ready")["status"] == world.condition("AuthEnforced")["status"] == "True"
     assert secret_value(world, "demo-user-shop") == secret_value(world, "demo-tls-client")

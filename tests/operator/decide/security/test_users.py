@@ -235,7 +235,8 @@ def test_no_user_certificate_has_the_name_of_the_operator_or_the_members(name: s
 
 
 def test_a_user_named_like_the_cn_of_the_shared_client_certificate_keeps_its_roles_and_is_reported() -> None:
-    world = _running({"users": [{"name": "demo-client", "roles": ["root"]}]}, tls={"clientCertAuth": True})
+    auth = {"users": [{"name": "demo-client", "roles": ["root"]}]}
+    world = _running(auth, tls={"clientCertAuth": True}, version="0.9.0")
     assert "root" in world.accounts.users["demo-client"]
     assert world.condition("AuthManaged")["reason"] == "SharedCertificateUser"
 
