@@ -32,8 +32,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 Spec = dict[str, Any]
 CLUSTER, BACKUP, SCHEDULE = "RaftKVCluster", "RaftKVBackup", "RaftKVBackupSchedule"
 STATED_AUTH = {**DEFAULT_AUTH, "managed": True}
-NEVER_READY = ("tls.issuerRef", "tls.secretName")
-"""Fields whose cases name an issuer or a Secret that does not exist."""
+NEVER_READY = ("tls.issuerRef", "tls.secretName", "auth.users[].clientCertificate")
+"""Fields whose cases lack an issuer, a Secret or ``tls.clientCertAuth`` before the edit."""
 MAX_REFUSALS = 3
 _NUMBERS = count(1)
 
@@ -105,8 +105,8 @@ class Owner:
         return {item["metadata"]["uid"] for item in ours if item.get("status", {}).get("revision")}
 
     def _files(self) -> set[str]:
-        paths = (self._kubectl.folder / "state" / "volumes").glob(f"*/prod/{self.name}/*")
-        return {path.name for path in paths if path.is_file()}
+        paths = (self._kubectl.folder / "state" / "volumes").glob(f"*/prod/{self.name}/*.db")
+        return {path.name for path in paths}
 
 
 def _owner(kubectl: Kubectl) -> Iterator[Owner]:
@@ -174,7 +174,9 @@ def test_the_advice_for_a_removed_field_loses_nothing(shared_owner: Owner, case:
     owner.check_nothing_is_lost()
     if top == "version":
         owner.specs[CLUSTER]["version"] = RELEASE
-    owner.accept(kind, {})
+    if message := owner.submit(kind, {}):  # the field's parent is protected too
+        owner.accept(kind, case.remedied(message, {}))
+        owner.accept(kind, {})
 
 
 @pytest.mark.parametrize("case", ADVICE, ids=[case.words for case in ADVICE])

@@ -10,12 +10,13 @@ from tests.deployment.e2e.kube import Kubectl, ScenarioError
 from tests.deployment.e2e.trials import DISK, Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
+LOCAL_STORAGE = {"storageClassName": "local", "retentionPolicy": {"whenDeleted": "Delete"}}
 
 
 def test_the_drain_of_a_hibernated_clusters_host_waits_for_the_override(
     new_cluster: Callable[..., Trial], own_processes: Kubectl
 ) -> None:
-    trial = new_cluster("guarded", replicas=1, logBuffer=DISK)
+    trial = new_cluster("guarded", replicas=1, logBuffer=DISK, storage=LOCAL_STORAGE)
     trial.create()
     host = trial.host_of("guarded-1-0")
     drain = ("drain", host, "--pod-selector=app.kubernetes.io/instance=guarded", "--timeout=8s")

@@ -25,8 +25,8 @@ class Advice(NamedTuple):
 
 _APP = 'users: [{name: app, roles: [app]}], roles: [{name: app, permissions: [{prefix: ""}]}]'
 _DIGEST = f"image: {{digest: 'sha256:{'a1' * 32}'}}"
-_LOCAL_DISK = "logBuffer: {medium: LocalDisk, size: 8Mi, source: {hostPath: {path: /mnt/pmem0/raftkv}}%s}"
-_BOTH = "[{name: A, value: a, valueFrom: {fieldRef: {fieldPath: metadata.name}}}]"
+_LOCAL_DISK = "logBuffer: {medium: LocalDisk, size: 8Mi, source: {hostPath: {path: /mnt/nvme/raftkv}}%s}"
+_BOTH = "[{name: A, value: a, valueFrom: {secretKeyRef: {name: a, key: a}}}]"
 _BLOCK, _SELECTOR = "ipBlock: {cidr: 127.0.0.0/8}", "podSelector: {}"
 _ENCRYPTED = "archive: {}, to: {volume: {claimName: saved, path: prod}, encryption: {secretName: keys, encryptTo: %s}}"
 
