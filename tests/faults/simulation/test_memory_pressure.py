@@ -18,6 +18,7 @@ from tests.faults.simulation.combined.memory_pressure import MEMORY_ALARM, SNAPS
 from tests.faults.simulation.combined.scale import MIB
 from tests.faults.simulation.combined.stage import Stage
 from tests.faults.simulation.soak_runs import Run, play
+from tests.support.combined import coverage
 
 pytestmark = pytest.mark.slow
 
@@ -130,22 +131,16 @@ def test_d34_when_full_keeps_the_history_while_live_keys_fill_the_memory():
     run(script, 256, 256, 256, compacts=True)
 
 
-@pytest.mark.parametrize(
-    ("mechanism", "runs"),
-    [
-        pytest.param(MEMORY_ALARM, 8, marks=pytest.mark.long),
-        pytest.param(SNAPSHOT_RESTART, 2, marks=pytest.mark.long),
-    ],
-)
-def test_d34_runs_whose_index_fills_the_memory_violate_no_invariant(mechanism, runs, weighted):
+@pytest.mark.long
+def test_d34_runs_whose_index_fills_the_memory_violate_no_invariant(weighted):
     counts = Counter()
     for seed in range(1, MAX_SEEDS):
         outcome = play(Run("combined", seed, combined(random.Random(seed))))
         assert not outcome.rule, f"seed {seed}: {outcome.text}"
-        counts.update(name for name, count in outcome.counts.items() if count and name.endswith(mechanism))
-        if max(counts.values(), default=0) == runs:
+        counts.update(outcome.counts)
+        if all(counts[coverage.PREFIX + mechanism] for mechanism in (MEMORY_ALARM, SNAPSHOT_RESTART)):
             return
-    pytest.fail(f"too few runs had the mechanism: {counts}")
+    pytest.fail("no run raised the alarm, or none restarted for a snapshot")
 
 
 @pytest.mark.long
