@@ -22,7 +22,7 @@ from tests.deployment.cluster.setup import NAMESPACE
 from tests.deployment.cluster.shell import Workstation
 from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods, metrics_of, service_address
 from tests.deployment.e2e.secure_clients import client_of, secret_data
-from tests.deployment.e2e.trials import Trial
+from tests.deployment.e2e.trials import RECOVERY_SECONDS, Trial
 from tests.support import procedures
 from tests.support.engine.tls_client import client_context
 from tests.support.server import memory_loads as loads
@@ -66,9 +66,17 @@ class Demo:
             time.sleep(5)
         self.check_no_restart()
 
-    def wait_for_alarm(self) -> None:
+    def fill_memory(self, keys: int) -> int:
+        """Adds keys until the status reports full memory, and returns their number."""
+        keys = loads.fill(self.kv, keys)
+        end = time.monotonic() + RECOVERY_SECONDS
+        while not any(self.metric("raftkv_memory_no_space")):  # The load can outrun a compaction for the quota.
+            assert time.monotonic() < end, self.trial.diagnostics()
+            time.sleep(1)
+            keys = loads.fill(self.kv, keys)
         self.trial.wait("the alarm", lambda: condition(self.trial, "Ready")["reason"] == "MemoryFull")
         assert self.trial.status()["remedy"]["action"] == "RaiseMemory"
+        return keys
 
     def wait_until_ready(self) -> None:
         self.trial.wait("a ready cluster", lambda: condition(self.trial, "Ready")["status"] == "True")
@@ -114,15 +122,13 @@ def frozen_watchers_stop_no_write(demo: Demo) -> None:
 def keys_raise_the_alarm_and_both_remedies_work(demo: Demo) -> None:
     raise_limit, delete, compact, alarms = procedures.MEMORY_FULL.steps()
     with demo.lasting():
-        keys = loads.fill(demo.kv)
-        demo.wait_for_alarm()
+        keys = demo.fill_memory(0)
     with demo.workstation.connected_to(demo.trial.leader()):
         demo.workstation.run(delete, {"/old/": DELETED_PREFIX})
         demo.workstation.run(f"{compact} || true")  # `whenFull` may have compacted already.
         demo.trial.wait("the end of the alarm", lambda: "NOSPACE" not in demo.workstation.run(alarms))
     demo.wait_until_ready()
-    keys = loads.fill(demo.kv, keys)
-    demo.wait_for_alarm()
+    keys = demo.fill_memory(keys)
     demo.check_no_restart()
     pods = demo.trial.pods()
     demo.workstation.run(raise_limit)
