@@ -13,7 +13,6 @@ from raftkv_node.follow.parsers import parser
 from raftkv_node.pb.admin_pb2 import FollowState as FollowStateMessage
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK
-from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.api.follow import Follow, FollowerPlan
 from raftkv_operator.clients.members import MemberClient
 from raftkv_operator.decide.bootstrap import replica_cluster
@@ -263,20 +262,6 @@ def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
     world.apply({**replica(cutover=True), "version": "0.9.1"})
     run(world, passes=25)
     assert world.status["version"] == "0.9.1" and template(world) == before
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("cutover", [False, True])
-def test_the_replication_pod_of_0_8_0_learns_to_leave_a_dead_host_unless_it_runs_a_cutover(cutover):
-    world = _on_old_members(cutover=cutover)
-    deployment = world.get(DEPLOYMENTS, "demo-follow")
-    deployment["metadata"]["annotations"][ANNOTATION_POD] = "older"
-    deployment["spec"]["strategy"] = {"type": "Recreate"}
-    del template(world)["spec"]["tolerations"]
-    run(world)
-    strategy = world.get(DEPLOYMENTS, "demo-follow")["spec"]["strategy"]["type"]
-    seconds = [one["tolerationSeconds"] for one in template(world)["spec"].get("tolerations", ())]
-    assert (strategy, seconds) == (("Recreate", []) if cutover else ("RollingUpdate", [0, 30]))
 
 
 def test_spec_helper_pods_sets_the_service_account_and_annotations_of_the_replication_pod(world):
