@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing, contextmanager, suppress
 
 import grpc
 import pytest
+from raftkv_node.follow.target import Target
 from raftkv_node.remote.client import Access, Remote
 from raftkv_node.remote.fence import fences, lift_fence
 
@@ -183,6 +184,19 @@ def test_a_drill_behind_a_cut_link_never_fences_production(tmp_path, make, resta
         subprocess.run([RAFTKV, *command.split()], cwd=tmp_path, check=True, timeout=60)
         both.follower.wait_for(f"to {last} are missing")
         wait_until("the end of the alert", lambda: not both.alerts())
+
+
+@pytest.mark.long
+def test_the_replica_cluster_learns_whether_the_source_is_misconfigured_or_unreachable(tmp_path):
+    with sites(tmp_path, 2) as both:
+        target = Target(Remote(Access("replica", Access.urls(urls(both.second)))))
+        both.follower.kill()
+        assert both.run("--cutover", f"--source={both.links[0].url}").process.wait(60) == 1
+        problem = target.fetch_state().source_problem
+        assert both.first.members[1].endpoint in problem.error and not problem.is_unreachable
+        both.cut()
+        both.follow()
+        wait_until("the report", lambda: target.fetch_state().source_problem.is_unreachable)
 
 
 @pytest.mark.long

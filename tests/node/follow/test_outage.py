@@ -1,7 +1,17 @@
 """The evidence that a source was down."""
 
+import time
+from dataclasses import replace
+from pathlib import Path
+from unittest.mock import Mock
+
 import pytest
-from raftkv_node.follow.outage import MAX_RETURN_SECONDS, Process, doubt_outage
+from raftkv_node.follow.outage import MAX_RETURN_SECONDS, Process, doubt_outage, read_process
+from raftkv_node.follow.target import Target
+from raftkv_node.remote.client import Remote, Unreachable
+
+from tests.support.client.secure import secure_cluster
+from tests.support.engine.certificates import CertificateAuthority
 
 PROMOTED_SECONDS_AGO = 3600
 LATE = MAX_RETURN_SECONDS + 1
@@ -24,3 +34,21 @@ LATE = MAX_RETURN_SECONDS + 1
 def test_only_a_recent_start_of_a_whole_majority_proves_an_outage(members, doubt):
     found = doubt_outage([Process(*member) for member in members], {1, 2, 3}, PROMOTED_SECONDS_AGO)
     assert found is None if not doubt else doubt in found.text and found.is_final == (doubt != "do not report")
+
+
+@pytest.mark.slow
+def test_a_member_with_tls_reports_its_uptime_and_a_wrong_ca_does_not_make_it_lost(tmp_path):
+    began = time.monotonic()
+    with secure_cluster(tmp_path, 1) as source:
+        process = read_process(source.urls[0], source.access)
+        assert (process.is_leader, process.leaders_seen) == (True, 1)
+        assert -1 < process.uptime_seconds < time.monotonic() - began + 1
+
+        distrusting = replace(source.access, cacert=Path(CertificateAuthority(tmp_path, "other").file))
+        assert read_process(source.urls[0], distrusting) is None
+        with pytest.raises(Unreachable) as failed:
+            Remote(distrusting).read_header()
+    replica = Mock()
+    Target(replica).report_source_problem(failed.value)
+    problem = replica.call.call_args.args[2].source_problem
+    assert "cacert" in problem.error and not problem.is_unreachable
