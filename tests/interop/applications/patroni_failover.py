@@ -9,14 +9,13 @@ change. ``secure`` enables TLS and a user that can access only Patroni's keys.
 
 from __future__ import annotations
 
-import ssl
 import subprocess
 import sys
 import time
-import urllib.request
 from pathlib import Path
 from typing import Any
 
+from tests.interop.applications.default_cluster import SecureMember
 from tests.interop.applications.patroni_members import TTL_SECONDS, Database
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.polling import wait_until
@@ -24,28 +23,6 @@ from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import Cluster, NodeProcess, cluster
 
 START_SECONDS = 120
-
-
-class SecureMember(NodeProcess):
-    """A member that serves clients over TLS. The certificates are next to the members' directories."""
-
-    @property
-    def _files(self) -> Path:
-        return self.folder.parent
-
-    def command(self) -> list[str]:
-        client = f"http://{self.endpoint}"
-        words = [word.replace(client, client.replace("http", "https")) for word in super().command()]
-        return [*words, "--cert-file", str(self._files / "server.crt"), "--key-file", str(self._files / "server.key")]
-
-    def get(self, path: str) -> tuple[int, str]:
-        """Sends a GET over HTTPS, trusting the CA of the member's certificate."""
-        trusting = ssl.create_default_context(cafile=str(self._files / "ca.crt"))
-        try:
-            with urllib.request.urlopen(f"https://{self.endpoint}{path}", timeout=5, context=trusting) as answer:
-                return int(answer.status), answer.read().decode()
-        except OSError:
-            return 0, ""
 
 
 def enable_auth(store: Cluster, authority: str) -> dict[str, Any]:

@@ -89,7 +89,13 @@ class Database:
         patroni = (python_of("patroni"), "-m", "patroni")
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*patroni, settings], cwd=self.folder, user=self.user, extra_groups=[], stdout=log, stderr=log
+                [*patroni, settings],
+                cwd=self.folder,
+                env=os.environ | self.environment,
+                user=self.user,
+                extra_groups=[],
+                stdout=log,
+                stderr=log,
             )
 
     def kill(self) -> None:

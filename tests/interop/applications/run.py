@@ -2,8 +2,8 @@
 
     python -m tests.interop.applications.run [--only NAME,...]
 
-Each suite runs in its own network namespace, where its fixed ports are free. ``patroni`` and the entries of
-``applications.py`` are not suites, but scenarios in which members of a RaftKV cluster are killed.
+Each suite runs in its own network namespace, where its fixed ports are free. The clients and the applications then
+run together on a default cluster (``routine.py``). Further scenarios kill members under Patroni and under a watch.
 
 The exit code is 1 if a test passes only on etcd and is not listed in ``known_failures.py``, or if a scenario
 fails. It is 77 if this machine lacks a prerequisite, which the last line of output names.
@@ -22,9 +22,9 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 from tests.interop.applications import patroni_members
-from tests.interop.applications.applications import APPLICATIONS
 from tests.interop.applications.known_failures import KNOWN
-from tests.interop.applications.suites import SUITES, Suite
+from tests.interop.applications.routine import PROGRAMS
+from tests.interop.applications.suites import ETCD3GW, SUITES, Suite
 from tests.support.server.etcd_process import etcd_programs
 from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
@@ -37,7 +37,7 @@ OWN_NETWORK = (
 A suite needs its own PID namespace because it looks up members by name to stop them. The shell reaps orphans. Leftover
 processes and shared memory are removed with the namespaces.
 """
-PATRONI = "patroni"
+PATRONI, WATCH = "patroni", "etcd3gw-watch"
 SECONDS = 1200
 SERVERS = ("etcd", "raftkv")
 _WORDS = 200
@@ -118,12 +118,12 @@ def compare_results(suite: Suite) -> list[str]:
     return unexplained
 
 
-def run_scenario(title: str, module: str, argument: str) -> list[str]:
+def run_scenario(title: str, module: str, *arguments: str) -> list[str]:
     """Runs a scenario in a temporary directory. Returns its title in a list if it fails."""
     print(f"{title}:", flush=True)
     with tempfile.TemporaryDirectory(prefix="raftkv-scenario-") as directory:
         Path(directory).chmod(0o755)  # PostgreSQL runs as another user
-        return [title] if run_isolated(module, directory, argument) else []
+        return [title] if run_isolated(module, directory, *arguments) else []
 
 
 def missing(chosen: list[str]) -> str | None:
@@ -132,18 +132,18 @@ def missing(chosen: list[str]) -> str | None:
         return "this user may not make a network of its own (unshare)"
     try:
         etcd_programs()
-        for name in APPLICATIONS.keys() & chosen:
-            APPLICATIONS[name].install()
+        for name in PROGRAMS.keys() & chosen:
+            PROGRAMS[name].install()
     except PackageUnavailable as error:
         return str(error)
     for suite in SUITES:
-        if suite.name in chosen:
+        if suite.name in chosen or (suite is ETCD3GW and WATCH in chosen):
             suite.prepare()
     return patroni_members.prepare() if PATRONI in chosen else None
 
 
 def main() -> int:
-    every = [*(suite.name for suite in SUITES), *APPLICATIONS, PATRONI]
+    every = list(dict.fromkeys([*(suite.name for suite in SUITES), *PROGRAMS, WATCH]))
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("--only", default="", help=f"some of {', '.join(every)}, separated by commas")
     chosen = [name for name in parser.parse_args().only.split(",") if name] or every
@@ -156,9 +156,10 @@ def main() -> int:
     if suites:
         print("| suite | tests | passed on etcd | passed on RaftKV |\n| --- | --- | --- | --- |", flush=True)
     wrong = [line for suite in suites for line in compare_results(suite)]
-    for name in chosen:
-        if name in APPLICATIONS:
-            wrong += run_scenario(name, "applications", name)
+    if programs := [name for name in chosen if name in PROGRAMS]:
+        wrong += run_scenario(f"{', '.join(programs)} on a default cluster", "routine", ",".join(programs))
+    if WATCH in chosen:
+        wrong += run_scenario(WATCH, "concurrent_watch")
     if PATRONI in chosen:
         for mode in ("open", "secure"):
             wrong += run_scenario(f"Patroni with two PostgreSQLs, {mode}", "patroni_failover", mode)

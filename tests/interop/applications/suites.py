@@ -129,22 +129,20 @@ def _run(*command: str | Path, folder: Path = CACHE) -> str:
 _NO_PYTEST_CONFIG = ("-c", "/dev/null", "--rootdir", ".")
 """Options for sources without a pytest configuration, where pytest would otherwise use this project's."""
 ETCD3GW = Suite("etcd3gw", "etcd3gw", "2.8.0", 1, (*_NO_PYTEST_CONFIG, "etcd3gw"), needs=("pytest", "oslotest"))
-SUITES = (
-    Suite(
-        *("python-etcd3", "etcd3", "0.12.0", 3, (*_NO_PYTEST_CONFIG, "tests")),
-        # Its generated code and its tests date from 2020.
-        needs=("protobuf<3.21", "hypothesis<5.41", "pytest<7", "mock", "setuptools<81", "tenacity<7"),
-        environment={"PYTHON_ETCD_HTTP_URL": "http://localhost:2379", "TEST_ETCD_VERSION": "v3.5.0"},
-    ),
-    Suite(
-        *("aetcd", "aetcd", "1.0.0", 3, ("--with-cluster", "--no-cov", "tests")),
-        needs=("pytest", "pytest-asyncio", "pytest-cov", "pytest-mock"),
-        environment={"TEST_ETCD_HTTP_URL": "http://localhost:2379"},
-    ),
-    Crate(
-        *("etcd-client", "etcd-client", "0.21.1", 1, ("client", "namespace")),
-        flags=("--auth-token-ttl", "2"),
-        first="etcdctl user add --new-user-password=rootpwd root && etcdctl user grant-role root root",
-    ),
-    ETCD3GW,
+ETCD3 = Suite(
+    *("python-etcd3", "etcd3", "0.12.0", 3, (*_NO_PYTEST_CONFIG, "tests")),
+    # Its generated code and its tests date from 2020.
+    needs=("protobuf<3.21", "hypothesis<5.41", "pytest<7", "mock", "setuptools<81", "tenacity<7"),
+    environment={"PYTHON_ETCD_HTTP_URL": "http://localhost:2379", "TEST_ETCD_VERSION": "v3.5.0"},
 )
+AETCD = Suite(
+    *("aetcd", "aetcd", "1.0.0", 3, ("--with-cluster", "--no-cov", "tests")),
+    needs=("pytest", "pytest-asyncio", "pytest-cov", "pytest-mock"),
+    environment={"TEST_ETCD_HTTP_URL": "http://localhost:2379"},
+)
+ETCD_CLIENT = Crate(
+    *("etcd-client", "etcd-client", "0.21.1", 1, ("client", "namespace")),
+    flags=("--auth-token-ttl", "2"),
+    first="etcdctl user add --new-user-password=rootpwd root && etcdctl user grant-role root root",
+)
+SUITES = (ETCD3, AETCD, ETCD_CLIENT, ETCD3GW)

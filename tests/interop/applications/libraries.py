@@ -1,0 +1,64 @@
+"""Runs third-party client libraries as long-lived processes, for `routine.py`."""
+
+from __future__ import annotations
+
+import select
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.interop.applications.applications import Check, running
+from tests.interop.applications.default_cluster import DefaultCluster
+from tests.support.manual import python_example
+
+PROBES = Path(__file__).with_name("probes")
+_ANSWER_SECONDS = 60
+
+
+@contextmanager
+def probe(*command: str | Path) -> Iterator[Check]:
+    """Runs a program of `probes`. It inherits no variables, because REQUESTS_CA_BUNDLE would replace its CA."""
+    with subprocess.Popen(command, env={}, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+
+        def check(step: int) -> None:
+            assert process.stdin and process.stdout
+            print(step, file=process.stdin, flush=True)
+            if not select.select([process.stdout], [], [], _ANSWER_SECONDS)[0]:
+                raise TimeoutError(f"{command} hangs")
+            if not (answer := process.stdout.readline()):
+                raise ChildProcessError(f"{command} has exited")
+            assert answer == "ok\n", answer
+
+        try:
+            yield check
+        finally:
+            process.kill()
+
+
+@contextmanager
+def script(name: str, python: Path, directory: Path, cluster: DefaultCluster) -> Iterator[Check]:
+    """Runs the probe of a Python library."""
+    example = [python_example("docs/connect.md", "etcd3gw.client(")] if name == "etcd3gw" else []
+    with probe(python, PROBES / f"use_{name}.py", cluster.secret, *example) as check:
+        yield check
+
+
+@contextmanager
+def etcdctl(binaries: Path, directory: Path, cluster: DefaultCluster) -> Iterator[Check]:
+    """etcd's Go client keeps a watch open, and adds another to the same stream in each step."""
+    login = f"--user={cluster.read('username')}:{cluster.read('password')}"
+    command = (binaries / "etcdctl", f"--endpoints={cluster.read('uri')}", f"--cacert={cluster.ca_file}", login)
+    with running(directory, *command, "watch", "--interactive") as (process, output):
+        watched = set()
+
+        def check(step: int) -> None:
+            assert process.stdin and process.poll() is None, "etcdctl has exited"
+            for key in {"etcdctl/standing", f"etcdctl/{step}"} - watched:
+                print("watch", key, file=process.stdin, flush=True)
+                watched.add(key)
+            for key in ("etcdctl/standing", f"etcdctl/{step}"):
+                cluster.put(key, f"step {step}")
+            assert all(f"etcdctl/{key}\nstep {step}\n" in output.read_text() for key in ("standing", step))
+
+        yield check

@@ -1,0 +1,151 @@
+"""Runs third-party clients and applications through the routine events of a default cluster.
+
+    python -m tests.interop.applications.routine DIRECTORY NAME,...
+
+All of them share one cluster, and keep their default settings. Each must keep working while every member is killed,
+through a rolling restart, and after an idle period that outlasts etcd's tokens. The CA and the password then change,
+and each must behave as the table of clients in docs/reference/compatibility.md states.
+"""
+
+from __future__ import annotations
+
+import itertools
+import os
+import sys
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple, Self
+
+from tests.interop.applications import applications, libraries
+from tests.interop.applications.applications import Check
+from tests.interop.applications.default_cluster import DefaultCluster, default_cluster
+from tests.interop.applications.suites import AETCD, ETCD3, ETCD3GW, Suite, python_of
+from tests.support.polling import TIMEOUT_SECONDS, wait_until
+from tests.support.server.etcd_process import etcd_programs
+from tests.support.server.processes import NodeProcess
+from tools.conda import installed
+
+IDLE_SECONDS = float(os.environ.get("IDLE_SECONDS") or 320)
+"""etcd's tokens expire after five minutes without use."""
+FOLLOW_SECONDS = 30
+"""Time in which a client that follows a changed Secret must work again."""
+
+
+class Program(NamedTuple):
+    """A library or an application."""
+
+    install: Callable[[], Path]
+    """Returns the binary or its directory. Only the first call requires a network."""
+    run: Callable[[Path, Path, DefaultCluster], AbstractContextManager[Check]]
+    follows_ca: bool = False
+    """Whether it keeps working after a rotation of the CA, without a restart."""
+    flags: tuple[str, ...] = ()
+    """Flags that it requires on the members."""
+
+
+def _python(suite: Suite) -> Path:
+    suite.prepare()
+    return suite.python
+
+
+PROGRAMS = {
+    "etcdctl": Program(etcd_programs, libraries.etcdctl),
+    "python-etcd3": Program(partial(_python, ETCD3), partial(libraries.script, "etcd3")),
+    "aetcd": Program(partial(_python, AETCD), partial(libraries.script, "aetcd"), True, ("--client-tls=both",)),
+    "etcd3gw": Program(partial(_python, ETCD3GW), partial(libraries.script, "etcd3gw"), follows_ca=True),
+    "coredns": Program(partial(installed, "coredns=1.8.4"), applications.coredns),
+    "traefik": Program(partial(installed, "traefik=3.7.1"), applications.traefik),
+    "seaweedfs": Program(partial(installed, "seaweedfs=4.18"), applications.seaweedfs),
+    "patroni": Program(partial(python_of, "patroni"), applications.patroni, follows_ca=True),
+}
+
+
+class Fleet:
+    """The running programs."""
+
+    def __init__(self, directory: Path, cluster: DefaultCluster, names: Sequence[str]) -> None:
+        self._directory, self._cluster = directory, cluster
+        self._stacks = {name: ExitStack() for name in names}
+        self._checks: dict[str, Check] = {}
+        self._steps = itertools.count(1)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: Any) -> None:
+        closing = ExitStack()
+        for stack in self._stacks.values():
+            closing.push(stack)
+        closing.__exit__(*error)
+
+    def restart(self, names: Sequence[str]) -> None:
+        """Starts the programs with the current contents of the Secret."""
+        for name in names:
+            self._stacks[name].close()
+            (directory := self._directory / name).mkdir(exist_ok=True)
+            program = PROGRAMS[name]
+            run = program.run(program.install(), directory, self._cluster)
+            self._checks[name] = self._stacks[name].enter_context(run)
+
+    def failures(self, seconds: float) -> dict[str, str]:
+        """Returns the last error of each program that does not complete a new step within `seconds`."""
+        step = next(self._steps)
+
+        def failure(name: str) -> str:
+            def passes() -> bool:
+                self._checks[name](step)
+                return True
+
+            try:
+                wait_until(name, passes, seconds, interval_seconds=0.5, retry_on=(AssertionError,))
+            except AssertionError as error:
+                return str(error)
+            return ""
+
+        with ThreadPoolExecutor(len(self._checks)) as threads:
+            errors = threads.map(failure, self._checks)
+            return {name: error for name, error in zip(self._checks, errors, strict=True) if error}
+
+    def check(self, event: str) -> None:
+        begin = time.monotonic()
+        failures = self.failures(TIMEOUT_SECONDS)
+        assert not failures, f"{event}: {failures}"
+        print(f"    {event}: all work after {time.monotonic() - begin:.1f} s", flush=True)
+
+    def check_change(self, event: str, following: set[str]) -> None:
+        """Checks that exactly the programs in `following` keep working, and that a restart repairs the others."""
+        failures = self.failures(FOLLOW_SECONDS)
+        print(f"    {event}: a restart is required by {', '.join(failures) or 'none'}", flush=True)
+        assert self._checks.keys() - failures == following, f"{event}: {failures}"
+        self.restart(list(failures))
+        self.check(f"{event}, and those restarts")
+
+
+def restart_and_idle(cluster: DefaultCluster, fleet: Fleet, idle_seconds: float) -> None:
+    for member in cluster.outages(NodeProcess.stop):
+        fleet.check(f"{member} is stopped")
+    fleet.check("the rolling restart")
+    time.sleep(idle_seconds)
+    fleet.check(f"{idle_seconds:g} idle seconds")
+
+
+def main(directory: Path, names: list[str]) -> None:
+    flags = [flag for name in names for flag in PROGRAMS[name].flags]
+    with default_cluster(directory, *flags) as cluster, Fleet(directory, cluster, names) as fleet:
+        fleet.restart(names)
+        fleet.check("the start")
+        for member in cluster.outages(NodeProcess.kill):
+            fleet.check(f"{member} is killed")
+        restart_and_idle(cluster, fleet, IDLE_SECONDS)
+        cluster.rotate_ca()
+        fleet.check_change("a new CA", {name for name in names if PROGRAMS[name].follows_ca})
+        cluster.change_password()
+        fleet.check_change("a new password", set())
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), sys.argv[2].split(","))
