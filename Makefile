@@ -373,8 +373,8 @@ etcd-e2e: compiled
 	$(WITH_COMPILED) $(BIN)/python -m tests.interop.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
 	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
-## Run the test suites of third-party clients, and a Patroni failover. This requires the package postgresql.
-## ONLY=NAME,...
+## Run third-party clients and applications on a default cluster, and their test suites. This requires the package postgresql.
+## ONLY=NAME,... IDLE_SECONDS=320
 clients: venv
 	$(BIN)/python -m tests.interop.applications.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 

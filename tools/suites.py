@@ -88,7 +88,7 @@ SUITES = (
     Suite("fuzz", test_all="fuzz", note="short form in `sources`"),
     Suite("moves", test_all="test-moves", note="short form in `sources`"),
     Suite("conformance", test_all="conformance", note="short form in `sources`"),
-    Suite("clients", test_all="clients"),
+    Suite("clients", test_all="clients", note="python-etcd3 in `sources`"),
     Suite("kubernetes", test_all="kubernetes", note="the API server on RaftKV in `sources`"),
     Suite("alerts", test_all="alerts", note="the rules under promtool in `sources`"),
 )
