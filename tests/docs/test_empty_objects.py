@@ -34,7 +34,8 @@ def test_the_table_has_every_empty_object_that_the_manual_advises():
     files = [*PAGES, *(ROOT / "deploy/samples").glob("*.yaml")]
     advised = {name for file in files for name in re.findall(r'(\w+)"?: ?\{\}', file.read_text())}
     assert "tls" in advised
-    assert advised & {*CLUSTER["properties"], *SCHEDULE["properties"]} <= FORMS.keys()
+    assert advised & {*CLUSTER["properties"], *SCHEDULE["properties"]} <= {*FORMS, "resources"}
+    assert "`resources: {}` has no other form" in (ROOT / "docs/install.md").read_text()
 
 
 @pytest.mark.parametrize("name", FORMS)

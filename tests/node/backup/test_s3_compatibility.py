@@ -47,7 +47,7 @@ class StrictStore(BaseHTTPRequestHandler):
 
     def do_GET(self):
         if "list-type=2" in self.path and self.server.listed is not None:
-            self._answer(200, f"<ListBucketResult>{self.server.listed}</ListBucketResult>")
+            self._answer(200, f"<ListBucketResult><Name>bucket</Name>{self.server.listed}</ListBucketResult>")
         else:
             self._answer(403, "<Error><Code>AccessDenied</Code></Error>")
 

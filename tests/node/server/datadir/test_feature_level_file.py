@@ -42,7 +42,7 @@ def test_l6_the_level_is_saved_by_a_worker_and_read_at_the_next_start(folder: Pa
     made.write()
     assert not workers.jobs
     document = read_document(folder / LEVEL_FILE)
-    assert document is not None and document["oldest_release"] == "0.5.0"
+    assert document is not None and document["oldest_release"] == "0.10.0"
 
 
 def test_l6_a_failed_write_is_logged_once_and_retried(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:

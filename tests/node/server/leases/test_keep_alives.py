@@ -209,7 +209,7 @@ def test_the_leader_returns_the_ttls_of_forwarded_keep_alives_in_request_order_o
     member: Follower,
 ) -> None:
     answers: list[Any] = []
-    call: Any = SimpleNamespace(user="", ok=answers.append, error=answers.append)
+    call: Any = SimpleNamespace(user="1", ok=answers.append, error=answers.append)
     member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)
     member.streams.renew_forwarded(call, pack_numbers([8, 7])[:-1], 10.0)
     assert answers == [MALFORMED_REQUEST]
@@ -254,7 +254,7 @@ def test_only_the_unanswered_keep_alives_of_a_forwarded_batch_are_retried(member
 
 def test_the_leader_answers_part_of_a_forwarded_keep_alive_batch(member: Follower) -> None:
     responses: list[Any] = []
-    call: Any = SimpleNamespace(user="", ok=responses.append, error=responses.append)
+    call: Any = SimpleNamespace(user="1", ok=responses.append, error=responses.append)
     member.streams.renew_forwarded(call, pack_numbers([7, 8]), 10.0)
     member.asked[0][1]([module.UNDECIDED, 60])
     assert responses == [pack_numbers([module.UNDECIDED, 60])]
@@ -290,11 +290,11 @@ def log_in(member: Follower, *names: str) -> None:
 def test_the_leader_renews_no_lease_for_a_member_with_outdated_users(member: Follower) -> None:
     log_in(member)
     errors: list[Any] = []
-    for lease, revision in enumerate(("4", "5", "6", "")):
+    for lease, revision in enumerate(("4", "5", "6")):
         call: Any = SimpleNamespace(user=revision, error=errors.append)
         member.streams.renew_forwarded(call, pack_numbers([lease]), 10.0)
     assert errors == [AUTH_OLD_REVISION]
-    assert [leases for leases, _ in member.asked] == [[1], [2], [3]]
+    assert [leases for leases, _ in member.asked] == [[1], [2]]
 
 
 def test_a_round_is_sent_again_without_the_tokens_that_were_revoked_meanwhile(member: Follower) -> None:

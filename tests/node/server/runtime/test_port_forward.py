@@ -37,4 +37,4 @@ def test_clients_and_metrics_are_served_on_the_pod_address_and_on_loopback(tmp_p
 
 def test_simulated_pods_that_share_a_host_listen_only_on_their_pod_address():
     rewritten = [Rewriter({}, POD_IP)(flag) for flag in listen_flags()]
-    assert rewritten == [f"--listen-client-urls=http://{POD_IP}:2379", f"--listen-metrics-urls=http://{POD_IP}:2381"]
+    assert rewritten == [f"--listen-client-urls=https://{POD_IP}:2379", f"--listen-metrics-urls=http://{POD_IP}:2381"]

@@ -52,5 +52,5 @@ def test_a_member_rejects_clients_until_it_applies_the_log_entry_that_enables_cl
     member._opened, member._initial_configuration = False, closed.encode()
     member.config, member.raft = SimpleNamespace(operated=True), SimpleNamespace(configuration=opened)
     for applied, expected in ((b"", False), (closed.encode(), False), (opened.encode(), True)):
-        member.store = SimpleNamespace(configuration=applied)
+        member.store = SimpleNamespace(configuration=applied, revision=1)
         assert member.opened == expected
