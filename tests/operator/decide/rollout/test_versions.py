@@ -215,7 +215,7 @@ def test_a_rejected_version_halts_the_rollout_in_progress() -> None:
         world.step(loop)
     world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.1.0"})
     run_passes(world, loop)
-    assert sorted(pods(world).values()) == ["0.11.0", "0.10.0", "0.10.0"]
+    assert sorted(pods(world).values()) == ["0.10.0", "0.10.0", "0.11.0"]
     assert_refused(world)
 
 
