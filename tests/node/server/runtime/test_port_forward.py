@@ -3,6 +3,7 @@
 import urllib.request
 
 import pytest
+from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.resources.member import arguments
 from raftkv_playground.kubelet.rewrite import Rewriter
@@ -14,7 +15,7 @@ POD_IP = "127.0.0.2"
 
 
 def listen_flags():
-    flags = arguments(ClusterSpec(), Names("default", "demo"), 1)
+    flags = arguments(ClusterSpec(tls=Tls("Both")), Names("default", "demo"), 1)
     wanted = ("--listen-client-urls", "--listen-metrics-urls")
     return [flag.replace("$(POD_IP)", POD_IP) for flag in flags if flag.startswith(wanted)]
 
@@ -37,4 +38,4 @@ def test_clients_and_metrics_are_served_on_the_pod_address_and_on_loopback(tmp_p
 
 def test_simulated_pods_that_share_a_host_listen_only_on_their_pod_address():
     rewritten = [Rewriter({}, POD_IP)(flag) for flag in listen_flags()]
-    assert rewritten == [f"--listen-client-urls=https://{POD_IP}:2379", f"--listen-metrics-urls=http://{POD_IP}:2381"]
+    assert rewritten == [f"--listen-client-urls=http://{POD_IP}:2379", f"--listen-metrics-urls=http://{POD_IP}:2381"]
