@@ -126,7 +126,8 @@ def test_the_readme_leads_out_of_a_refused_uninstall_and_a_refused_rollback(shop
     before = shop.uids()
     release.run("helm uninstall demo", refused=True)
     assert "uninstalling" in release.run("helm history demo") and shop.uids() == before
-    release.run(procedures.LEAVE_UNINSTALLING.steps()[0].replace("REVISION", "1"))
+    keep_release, *finish_uninstall = procedures.LEAVE_UNINSTALLING.steps()
+    release.run(keep_release.replace("REVISION", "1"))
 
     shop.spec["networkPolicy"] = {"clients": [{"podSelector": {"matchLabels": {"app": "shop"}}}]}
     release.deploy()
@@ -150,9 +151,10 @@ def test_the_readme_leads_out_of_a_refused_uninstall_and_a_refused_rollback(shop
 
     release.values["backupSchedule"] = shop.schedule
     release.deploy()
-    release.run(re.search(r"kubectl patch .*?}}'", release.run("helm uninstall demo", refused=True))[0])
-    shop.wait_until_ready()
-    release.run("helm uninstall demo --wait")
+    release.run("helm uninstall demo", refused=True)
+    for step in finish_uninstall:
+        release.run(step.replace("kubectl ", f"kubectl -n {shop.kubectl.namespace} "))
+    assert not shop.uids("rkv,rkvbs")
     release.deploy()
     shop.check_intact()
 
