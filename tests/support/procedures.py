@@ -97,7 +97,9 @@ CLUSTER_CHART = Procedure(
     "## Install, scale and uninstall",
     *("spec:", "helm install", _WAIT, "helm upgrade", "helm uninstall", "kubectl delete pvc"),
 )
-LEAVE_UNINSTALLING = Procedure("../charts/raftkv-cluster/README.md", "## A refused uninstall", "helm rollback")
+LEAVE_UNINSTALLING = Procedure(
+    "../charts/raftkv-cluster/README.md", "## A refused uninstall", "helm rollback", _PATCH, _WAIT, "helm uninstall"
+)
 UNDO_PROTECTION = Procedure(
     "../charts/raftkv-cluster/README.md", "## A refused rollback", "helm get values", "helm upgrade", "helm upgrade"
 )
