@@ -330,6 +330,12 @@ def describe(error: grpc.RpcError) -> str:
     return str(error)
 
 
+def is_silent(error: RemoteError) -> bool:
+    """Returns whether an error suggests that the cluster is down. A TLS mismatch shows that an endpoint responds."""
+    is_misconfigured = isinstance(error.__cause__, grpc.RpcError) and is_tls_mismatch(error.__cause__)
+    return isinstance(error, Unreachable) and not is_misconfigured
+
+
 def stream_error(error: grpc.RpcError, access: Access) -> RemoteError:
     """Converts a stream's error into `RemoteError` for a known rejection, and into `Unreachable` otherwise.
 

@@ -6,9 +6,12 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from raftkv_node.follow.lost_source import LostSource
 from raftkv_node.follow.outage import MAX_RETURN_SECONDS, Process, doubt_outage, read_process
-from raftkv_node.follow.target import Target
-from raftkv_node.remote.client import Remote, Unreachable
+from raftkv_node.follow.promotion import promote
+from raftkv_node.follow.target import FOLLOWING, Target
+from raftkv_node.pb.admin_pb2 import FollowState
+from raftkv_node.remote.client import Remote, RemoteError, Unreachable
 
 from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
@@ -52,3 +55,17 @@ def test_a_member_with_tls_reports_its_uptime_and_a_wrong_ca_does_not_make_it_lo
     Target(replica).report_source_problem(failed.value)
     problem = replica.call.call_args.args[2].source_problem
     assert "cacert" in problem.error and not problem.is_unreachable
+
+
+@pytest.mark.slow
+def test_a_wrong_ca_refuses_a_promotion_and_is_reported_after_one(tmp_path):
+    replica, progress = Mock(), Mock()
+    replica.call.return_value = FollowState(phase=FOLLOWING, source_cluster_id=1, position=bytes(12))
+    target = Target(replica)
+    target.fetch_state()
+    with secure_cluster(tmp_path, 1) as source:
+        distrusting = replace(source.access, cacert=Path(CertificateAuthority(tmp_path, "other").file))
+        LostSource(distrusting, target, progress).check()
+        assert "cacert" in replica.call.call_args.args[2].source_problem.error
+        with pytest.raises(RemoteError, match=r"the source is still running.*cacert"):
+            promote(target, progress, None, distrusting)
