@@ -29,6 +29,7 @@ def test_d22_a_data_mismatch_between_source_members_stops_new_and_open_replicati
     tmp_path: Path, step: str
 ) -> None:
     source, target = MagicMock(is_disputed=lambda: True, cluster_id_and_revision=lambda: (1, 1)), MagicMock()
+    target.is_promoting = False
     target.fetch_state.return_value = MagicMock(phase=FOLLOWING, revision=1)
     replicator = Replicator(source, target, tmp_path, 1 << 20, MagicMock())
     with pytest.raises(RemoteError, match="raftkv dispute status"):
