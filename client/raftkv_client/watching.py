@@ -18,7 +18,7 @@ from raftkv_client.members import Members, backoff_seconds
 from raftkv_client.outages import OutageLog
 from raftkv_client.protocol import message, response_type
 from raftkv_client.requests import event, header
-from raftkv_client.steps import BackgroundStream, Failure, Flow, Metadata, Open, Pause, Receive, Stream
+from raftkv_client.steps import NOT_CONNECTED, BackgroundStream, Failure, Flow, Metadata, Open, Pause, Receive, Stream
 from raftkv_client.values import Event
 
 _METHOD = "Watch/Watch"
@@ -286,7 +286,10 @@ class ResumableWatch:
         retry = login or awaits_secret or is_unavailable
         if is_unavailable and not login:
             self._members.fail_over_from(self.member)
-        if not retry or (open_deadline is not None and now >= open_deadline):
+        # Detecting a frozen member takes longer than the default timeout, so the next member still gets an attempt.
+        lost_first_stream = self._failures == 1 and self._opened > 0 and not failure.text.startswith(NOT_CONNECTED)
+        is_overdue = open_deadline is not None and now >= open_deadline
+        if not retry or (is_overdue and not lost_first_stream):
             raise error_of(failure)
         is_routine_login = login and self._failures == 1
         if not is_routine_login:
