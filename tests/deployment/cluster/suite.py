@@ -42,6 +42,8 @@ PLAYGROUND_ONLY = {
     "test_defragmentation.py": _SAME_IN_CONTAINERS,
     "test_member_commands.py": _SAME_IN_CONTAINERS,
     "test_tenants.py": _SAME_IN_CONTAINERS,
+    "test_kamaji.py": _SAME_IN_CONTAINERS,
+    "test_python_etcd3.py": _SAME_IN_CONTAINERS,
     "test_rejected_requests.py": "needs no kubelet; `make kubernetes` runs it on a real API server",
     "test_chart.py": "requires a cluster without the CRDs; the tasks install, upgrade and uninstall the chart",
     "test_dashboard.py": "runs Prometheus against the playground's loopback addresses",
