@@ -69,6 +69,14 @@ def test_a_data_key_with_a_lease_is_not_returned_as_the_leader(connect, three, c
                 call()
 
 
+@pytest.mark.parametrize("notation", ["x", "d"])
+def test_another_librarys_candidate_is_returned_as_the_leader(connect, three, client, notation):
+    with connect(endpoints(three)) as user:
+        lease = user.grant(600)
+        user.put(f"jobs/{lease:{notation}}", "other", lease=lease)
+        assert user.leader("jobs").value == b"other"
+
+
 def test_the_event_lost_is_true_only_while_it_is_set(connect, fake):
     with connect(fake.endpoint) as client:
         lease = client.lease(600)
