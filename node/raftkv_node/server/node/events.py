@@ -205,7 +205,7 @@ class EventDispatcher:
             )
         else:
             frontend.watches.open(call_id, needs_leader, stream.received_at, token)
-        if (login := services.auth_gate.login_of(method, metadata, token)) is not None:
+        if (login := services.auth_gate.login_of(method, metadata)) is not None:
             frontend.set_login(call_id, login)
         for event in opening.events:
             self.dispatch(event, stream.received_at)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from time import monotonic
+from typing import Final
 
 from raftkv_node.api.access import IDENTIFIED_AFTER_READ, REAUTHORIZED_METHODS
 from raftkv_node.api.methods import ADMIN_METHODS, BY_NUMBER, KEY_SPACE, Method
@@ -30,6 +31,9 @@ from raftkv_node.store.errors import (
     MALFORMED_REQUEST,
     EtcdError,
 )
+
+_WAITING_METHODS: Final = frozenset((Method.LOCK, Method.CAMPAIGN))
+"""Calls that may wait indefinitely. Like streams, they fail when their login is revoked."""
 
 
 class UnaryDispatcher:
@@ -111,6 +115,9 @@ class UnaryDispatcher:
                 else:
                     assert node.services is not None
                     node.services.by_method[method].dispatch(call, message, calls.received_at)
+                    if method in _WAITING_METHODS and (login := node.services.auth_gate.login_of(method, values)):
+                        assert node.frontend is not None
+                        node.frontend.set_login(call.call_id, login)
             except Exception as error:
                 self._fail(calls, [call.call_id], error)
 

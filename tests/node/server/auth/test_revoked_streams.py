@@ -11,11 +11,11 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.pb import election_pb2, rpc_pb2
+from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
 
 from tests.support.polling import wait_until
 from tests.support.server.processes import cluster
-from tests.support.server.users import READWRITE, Client, add_user, enable, lasting_tokens, refusal
+from tests.support.server.users import READWRITE, SECONDS, Client, add_user, enable, lasting_tokens, refusal
 
 pytestmark = pytest.mark.slow
 INVALID_TOKEN = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
@@ -75,6 +75,27 @@ def test_every_stream_of_a_revoked_login_is_closed_and_other_users_keep_theirs(
     assert {kind: refusal(next, stream) for kind, stream in streams.items()} == dict.fromkeys(streams, INVALID_TOKEN)
     assert next(others["watch"]).events[0].kv.value == b"secret"
     assert all(stream.cancel() for stream in others.values())
+
+
+def test_a_new_password_fails_the_waiting_lock_and_campaign_calls_of_only_that_user(single: Client) -> None:
+    revoked, other, root = new_user(single), new_user(single), single.log_in("root")
+    name = revoked.encode()
+    held = root.lock.Lock(lock_pb2.LockRequest(name=name)).key
+    queue = rpc_pb2.RangeRequest(key=name + b"/", range_end=name + b"0")
+
+    def join(user: str, method: Any, request: Any) -> Any:
+        length = root.kv.Range(queue).count
+        call = method.future(request, timeout=SECONDS, metadata=single.log_in(user).metadata)
+        wait_until("the key in the queue", lambda: root.kv.Range(queue).count > length)
+        return call
+
+    kept = join(other, single.lock.stub.Lock, lock_pb2.LockRequest(name=name))
+    lock = join(revoked, single.lock.stub.Lock, lock_pb2.LockRequest(name=name))
+    campaign = join(revoked, single.election.stub.Campaign, election_pb2.CampaignRequest(name=name))
+    change_password(single, revoked)
+    assert refusal(lock.result) == refusal(campaign.result) == INVALID_TOKEN
+    single.log_in("root").lock.Unlock(lock_pb2.UnlockRequest(key=held))
+    assert kept.result().key
 
 
 def test_a_stream_whose_token_arrived_while_auth_was_disabled_must_be_opened_again(single: Client) -> None:
