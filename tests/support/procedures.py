@@ -204,6 +204,15 @@ RESPOND_TO_ALERT = Procedure("alerts.md", "# Alerts", "kubectl describe", "kubec
 MOVE_FROM_ETCD = Procedure(
     "move-from-etcd.md", "## On Kubernetes", _MANIFEST, _APPLY, _WAIT, _PATCH, _WAIT, _PATCH, _WAIT
 )
+COPY_TO_NAMESPACE = Procedure(
+    "move-namespace.md", "## Copy the data", "kubectl get secret", _MANIFEST, _APPLY, _WAIT, _WAIT
+)
+SWITCH_NAMESPACE = Procedure(
+    "move-namespace.md",
+    "## Switch over",
+    *(_PATCH, _WAIT, "kubectl scale", _WAIT, _PATCH, _WAIT, "kubectl get", _PATCH, "kubectl delete"),
+)
+RECOVER_UNDER_OTHER_NAME = Procedure("disaster-recovery.md", "## Under another namespace or name", "spec:")
 UNINSTALL = Procedure(
     "install.md",
     "## Uninstall",

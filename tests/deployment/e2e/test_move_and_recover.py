@@ -1,0 +1,185 @@
+"""A default cluster moves to another namespace and is then lost twice, while an application writes throughout.
+
+The manual's steps are the only commands, apart from the disasters.
+"""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import time
+from collections.abc import Iterator
+from itertools import pairwise
+from pathlib import Path
+
+import grpc
+import pytest
+import yaml
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.deployment.cluster.shell import Workstation
+from tests.deployment.e2e.host_control import own_namespace
+from tests.deployment.e2e.kube import START_SECONDS, Kubectl, cluster, service_address, wait_until
+from tests.deployment.e2e.secure_clients import client_of
+from tests.support import procedures
+from tests.support.backup.keys import new_key
+from tests.support.backup.s3_server import KEY, SECRET, s3_server, use_test_credentials
+from tests.support.server.processes import RAFTKV
+from tests.support.writer import Writer
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+class Application:
+    """Writes with a copy of a cluster's Secret. It has one thread, so its history is in the order of the writes."""
+
+    def __init__(self, kubectl: Kubectl) -> None:
+        self._client = client_of(kubectl, "demo")
+        self.writer = Writer(service_address(kubectl), threads=1, pause_seconds=0.05, connect=self._connect)
+
+    def _connect(self, address: str) -> grpc.Channel:
+        return self._client(address)
+
+    def switch(self, kubectl: Kubectl, name: str, *, keeps_credentials: bool = False) -> None:
+        if not keeps_credentials:
+            self._client = client_of(kubectl, name)
+        self.writer.address = service_address(kubectl, name)
+
+    def revisions(self) -> dict[str, int]:
+        """Returns the revision of each acknowledged write."""
+        return {key: revision for key, (_, revision) in self.writer.history.served.copy().items()}
+
+    def wait_for_writes(self) -> dict[str, int]:
+        """Waits for more acknowledged writes, and returns `revisions`."""
+        before = self.writer.count()
+        wait_until("acknowledged writes", lambda: self.writer.count() > before + 10, START_SECONDS)
+        return self.revisions()
+
+    def check_stored(self, expected: dict[str, int]) -> None:
+        with self._connect(self.writer.address) as channel:
+            request = rpc_pb2.RangeRequest(key=b"/", range_end=b"0", keys_only=True)
+            stored = rpc_pb2_grpc.KVStub(channel).Range(request, timeout=30, wait_for_ready=True).kvs
+        assert not expected.items() - {(kv.key.decode(), kv.mod_revision) for kv in stored}
+
+
+class Journey:
+    """A workstation with two namespaces, which the manual calls shop and store, and a bucket."""
+
+    def __init__(self, old: Kubectl, new: Kubectl, directory: Path, endpoint: str) -> None:
+        self.old, self.new, self._directory, self._endpoint = old, new, directory, endpoint
+        self._workstation = Workstation(new, directory)
+        self._values = {
+            "shop": old.namespace,
+            "store": new.namespace,
+            "=KEY_ID": f"={KEY}",
+            "=SECRET_KEY": f"={SECRET}",
+        }
+        (directory / "keys.txt").write_text(new_key())
+
+    def fill(self, text: str) -> str:
+        filled = re.sub(r"\bshop\b|\bstore\b|=KEY_ID\b|=SECRET_KEY\b", lambda found: self._values[found[0]], text)
+        return filled.replace("https://s3.example.com", self._endpoint)
+
+    def run(self, *commands: str) -> str:
+        output = ""
+        for command in map(self.fill, commands):
+            print(time.strftime("%H:%M:%S"), command, flush=True)
+            output += self._workstation.run(command)
+        return output
+
+    def save(self, name: str, text: str) -> None:
+        (self._directory / name).write_text(self.fill(text))
+
+    def apply_recovery_manifest(self, name: str = "demo", bootstrap: dict | None = None) -> None:
+        """Follows the steps that create, protect or recover a cluster in the new namespace."""
+        (manifest,) = procedures.PREPARE_FOR_DISASTER.steps()
+        resource, schedule = yaml.safe_load_all(manifest)
+        resource["metadata"]["name"] = schedule["spec"]["cluster"] = name
+        resource["spec"]["bootstrap"] = bootstrap or resource["spec"]["bootstrap"]
+        self.save("demo.yaml", yaml.safe_dump_all([resource, schedule]))
+        *steps, _ = procedures.RECOVER_FROM_BUCKET.steps()
+        self.run(*(step.replace("rkv/demo", f"rkv/{name}") for step in steps))
+
+    def lose_namespace(self, revision: int) -> None:
+        """Deletes the new namespace once the archive has this revision, and creates it again."""
+        archive = f"archive-{cluster(self.new)['status']['clusterID']}"
+        listing = [RAFTKV, "snapshot", "list", f"s3://backups/prod/demo?endpoint={self._endpoint}"]
+
+        def is_archived() -> bool:
+            rows = map(
+                str.split, subprocess.run(listing, text=True, capture_output=True, check=False).stdout.splitlines()
+            )
+            return any(row[:1] == [archive] and int(row[2]) >= revision for row in rows)
+
+        wait_until("the revision in the archive", is_archived, START_SECONDS)
+        self.new.run("label", "--overwrite", "namespace", self.new.namespace, "raftkv.dev/deletion-protection=disabled")
+        self.new.run("delete", "namespace", self.new.namespace, f"--timeout={START_SECONDS:.0f}s")
+        self.new.run("create", "namespace", self.new.namespace)
+
+
+@pytest.fixture
+def journey(own_processes: Kubectl, tmp_path: Path) -> Iterator[Journey]:
+    """The S3 server is on loopback, so pods must be local processes."""
+    with (
+        s3_server(tmp_path / "s3") as server,
+        use_test_credentials(tmp_path),
+        own_namespace(own_processes.kubeconfig) as old,
+        own_namespace(own_processes.kubeconfig) as new,
+    ):
+        server.bucket("backups")
+        resource = yaml.safe_load(procedures.COPY_TO_NAMESPACE.steps()[1])
+        del resource["spec"]["bootstrap"]
+        old.apply(resource)
+        old.run("wait", "--for=condition=Ready", "rkv/demo", f"--timeout={START_SECONDS:.0f}s")
+        yield Journey(old, new, tmp_path, server.endpoint)
+
+
+def _move(journey: Journey, application: Application) -> None:
+    copy_secret, manifest, *create = procedures.COPY_TO_NAMESPACE.steps()
+    cut_over, taken_over, *close, show, remove_request, delete_secret = procedures.SWITCH_NAMESPACE.steps()
+    journey.save("moved.yaml", manifest)
+    journey.run(copy_secret, *create)
+    assert "ignored" not in str(cluster(journey.new)["status"])
+    before = application.wait_for_writes()
+    journey.run(cut_over, taken_over)
+    application.switch(journey.new, "demo")
+    application.check_stored(before)  # The new Secret works at the first attempt.
+    wait_until("the source's status", lambda: "has moved" in cluster(journey.old)["status"]["message"], START_SECONDS)
+    assert "disarm" not in str(cluster(journey.old)["status"])
+    application.wait_for_writes()
+    journey.run(*close)
+    message = journey.run(show)
+    procedures.SWITCH_NAMESPACE.check_output(show, message, journey.fill)
+    assert "missing" not in message
+    journey.run(remove_request, delete_secret)
+    application.check_stored(application.wait_for_writes())
+    assert not any("authentication failed" in error for error in application.writer.history.errors.copy())
+
+
+def test_no_revision_repeats_and_the_move_loses_no_write(journey: Journey) -> None:
+    save_secrets, create_secrets = procedures.KEEP_SECRETS.steps()
+    other_name = yaml.safe_load(procedures.RECOVER_UNDER_OTHER_NAME.steps()[0].replace("shop", "store"))
+    application = Application(journey.old)
+    with application.writer:
+        _move(journey, application)
+        journey.apply_recovery_manifest()
+        journey.run(save_secrets)
+
+        archived = application.wait_for_writes()
+        journey.lose_namespace(max(archived.values()))
+        journey.run(create_secrets)
+        journey.apply_recovery_manifest()
+        application.switch(journey.new, "demo", keeps_credentials=True)
+        application.check_stored(archived)
+
+        recovered = len(application.revisions())
+        archived |= dict(list(application.wait_for_writes().items())[recovered:])
+        journey.lose_namespace(max(archived.values()))
+        journey.apply_recovery_manifest("orders", other_name["spec"]["bootstrap"])
+        application.switch(journey.new, "orders")
+        application.check_stored(archived)
+        application.wait_for_writes()
+
+    served = application.writer.history.served.values()
+    assert len({cluster_id for cluster_id, _ in served}) == 4
+    assert all(earlier < later for (_, earlier), (_, later) in pairwise(served))
