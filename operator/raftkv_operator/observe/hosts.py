@@ -56,17 +56,7 @@ class Hosts:
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
         buffer_hosts: dict[int, str] = {}
-        to_leave = {number for number, pod in observed.pods.items() if pod.host in leave}
-        doubts_readiness = observed.is_cut_off  # a pod can stay ready on a lost host
-        late = [
-            e.number
-            for e in (observed.cluster_identity.members if observed.cluster_identity else ())
-            if observed.unready_for(e.number) >= LOOKUP_DELAY
-            or e.number in to_leave
-            or doubts_readiness
-            or (hibernates and e.number not in observed.pods)
-            or _awaits_restart_despite_budget(observed, e.number)
-        ]
+        late = _members_to_locate(observed, leave, hibernates=hibernates)
         for number in late:
             pod, workload = observed.pods.get(number), observed.sets.get(number)
             for volume in observed.volumes(number):
@@ -164,6 +154,20 @@ class Hosts:
         """Returns whether some Nodes have this label, and each of them has its own name as the value."""
         metas = [node["metadata"] for node in await self._kube.select(NODES, "", key)]
         return bool(metas) and all(meta["labels"][key] == meta["name"] for meta in metas)
+
+
+def _members_to_locate(observed: Observed, leave: Collection[str], *, hibernates: bool) -> list[int]:
+    to_leave = {number for number, pod in observed.pods.items() if pod.host in leave}
+    doubts_readiness = observed.is_cut_off  # a pod can stay ready on a lost host
+    return [
+        e.number
+        for e in (observed.cluster_identity.members if observed.cluster_identity else ())
+        if observed.unready_for(e.number) >= LOOKUP_DELAY
+        or e.number in to_leave
+        or doubts_readiness
+        or (hibernates and e.number not in observed.pods)
+        or _awaits_restart_despite_budget(observed, e.number)
+    ]
 
 
 def _awaits_restart_despite_budget(observed: Observed, number: int) -> bool:

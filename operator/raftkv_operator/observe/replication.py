@@ -210,12 +210,15 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
             text = _taking_over(follow, found.follower, source)
             return Stage("TakingOver", _with_pod_error(text + _missed_writes(state), pod_error))
         case FollowPhase.OPENED:
-            text = f"this cluster has replaced {source}{_missed_writes(state)}"
-            if follow is None or not found.watches_source(follow):
-                return Stage("Done", text, steady=True)
-            error = pod_error or state.source_error
-            text = _with_pod_error(f"{text}. {_lost_source(follow, state)}. {_CLOSE_HINT}", error)
-            return Stage("Done", text, steady=True, warns=bool(state.has_two_writers or state.missed or error))
+            return _done(follow, found, state, f"this cluster has replaced {source}{_missed_writes(state)}", pod_error)
+
+
+def _done(follow: Follow | None, found: Following, state: FollowState, text: str, pod_error: str) -> Stage:
+    if follow is None or not found.watches_source(follow):
+        return Stage("Done", text, steady=True)
+    error = pod_error or state.source_error
+    text = _with_pod_error(f"{text}. {_lost_source(follow, state)}. {_CLOSE_HINT}", error)
+    return Stage("Done", text, steady=True, warns=bool(state.has_two_writers or state.missed or error))
 
 
 def _lost_source(follow: Follow, state: FollowState) -> str:

@@ -8,7 +8,7 @@ from raftkv_operator.api.crd_status import ClusterStatus, FollowStatus
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.wording import sentence
 from raftkv_operator.decide.security.users import ChangeAccounts
-from raftkv_operator.observe.replication import FollowPhase, Stage, done, stage
+from raftkv_operator.observe.replication import FollowPhase, FollowState, Stage, done, stage
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import format_time
 
@@ -32,21 +32,31 @@ def report(spec: ClusterSpec | None, observed: Observed, old: ClusterStatus) -> 
         return None
     if done(old) and current.phase == "Done":
         return before  # The members are no longer asked, and the message may name missed revisions.
-    was_announced = before is not None and before.get("phase") in _ACCEPTS_WRITES
-    if current.phase in _ACCEPTS_WRITES and not was_announced and _applies_users(observed):
-        text = "this cluster is applying the users and passwords of its own Secrets"
-        current = Stage("Promoting" if state is not None and state.is_marked else "CuttingOver", text)
+    current = _after_users(current, observed, before)
     same = before is not None and before.get("phase") == current.phase
     found: FollowStatus = {
         "phase": current.phase,
         "message": sentence(current.text),
         "since": before["since"] if same and before is not None else format_time(observed.now),
     }
-    if state is not None and state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
+    return found if state is None else found | _progress(state, observed.following.watches_source(spec.follow))
+
+
+def _after_users(current: Stage, observed: Observed, before: FollowStatus | None) -> Stage:
+    """Returns ``current``, unless it would have the user switch the clients before their Secrets work."""
+    was_announced = before is not None and before.get("phase") in _ACCEPTS_WRITES
+    if current.phase not in _ACCEPTS_WRITES or was_announced or not _applies_users(observed):
+        return current
+    state = observed.following and observed.following.state
+    text = "this cluster is applying the users and passwords of its own Secrets"
+    return Stage("Promoting" if state and state.is_marked else "CuttingOver", text)
+
+
+def _progress(state: FollowState, watches_source: bool) -> FollowStatus:
+    found: FollowStatus = {"source": state.source_state.name.capitalize()} if watches_source else {}
+    if state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
         newest = max(state.source_revision, state.revision)
         found |= {"revision": state.revision, "sourceRevision": newest, "behind": newest - state.revision}
-    if state is not None and observed.following.watches_source(spec.follow):
-        found["source"] = state.source_state.name.capitalize()
     return found
 
 

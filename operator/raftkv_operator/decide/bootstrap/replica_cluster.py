@@ -118,12 +118,17 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
             return FollowerPlan(members=_members(view, present), refusal=refusal)
         # Only the running pod has the rest of a snapshot that is being loaded, so it finishes that first.
         return FollowerPlan(members=_members(view, present), promote=state.phase is FollowPhase.FOLLOWING)
-    failed = ""
-    if follow.cutover and not takes_over and deployment is not None:
-        failed = deployment.plan.failed
-        if deployment.plan.cutover and deployment.failures >= MAX_CUTOVER_ATTEMPTS:
-            failed = deployment.last_failure or "the follower reported no reason"
+    failed = _cutover_failure(deployment) if follow.cutover and not takes_over else ""
     return FollowerPlan(takes_over or (follow.cutover and not failed), _members(view, present), failed)
+
+
+def _cutover_failure(deployment: FollowerView | None) -> str:
+    """Returns the reason for which the cutover was abandoned, or an empty string."""
+    if deployment is None:
+        return ""
+    if deployment.plan.cutover and deployment.failures >= MAX_CUTOVER_ATTEMPTS:
+        return deployment.last_failure or "the follower reported no reason"
+    return deployment.plan.failed
 
 
 def _refusal(deployment: FollowerView | None) -> str:
