@@ -70,10 +70,10 @@ def compact(stage: Stage, revision: int) -> None:
 def test_d34_a_full_quorum_rejects_growth_until_keys_are_deleted_and_compacted(limits_mib):
     def script(stage):
         for _ in range(2):
-            assert 10 < fill(stage) < MAX_KEYS
+            assert 10 < (capacity := fill(stage)) < MAX_KEYS
             revision = delete_all(stage)
             stage.wait(3)
-            assert put(stage, 0), "deleted keys stay in the index until the compaction"
+            assert fill(stage, 30) - 30 < capacity / 3, "a deletion frees only the keys' reserve, until the compaction"
             compact(stage, revision)
             assert not put(stage, 0)
             compact(stage, revision + 1)
