@@ -32,7 +32,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 Spec = dict[str, Any]
 CLUSTER, BACKUP, SCHEDULE = "RaftKVCluster", "RaftKVBackup", "RaftKVBackupSchedule"
 STATED_AUTH = {**DEFAULT_AUTH, "managed": True}
-NEVER_READY = ("tls.issuerRef", "tls.secretName", "auth.users[].clientCertificate")
+NEVER_READY = ("tls.issuerRef", "tls.secretName", "auth.users[].clientCertificate", "auth.rootClientCertificate")
 """Fields whose cases lack an issuer, a Secret or ``tls.clientCertAuth`` before the edit."""
 MAX_REFUSALS = 3
 _NUMBERS = count(1)

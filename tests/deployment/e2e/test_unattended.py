@@ -19,7 +19,13 @@ def test_the_drain_of_a_hibernated_clusters_host_waits_for_the_override(
     trial = new_cluster("guarded", replicas=1, logBuffer=DISK, storage=LOCAL_STORAGE)
     trial.create()
     host = trial.host_of("guarded-1-0")
-    drain = ("drain", host, "--pod-selector=app.kubernetes.io/instance=guarded", "--timeout=8s")
+    drain = (
+        "drain",
+        host,
+        "--pod-selector=app.kubernetes.io/instance=guarded",
+        "--delete-emptydir-data",
+        "--timeout=8s",
+    )
     trial.patch({"replicas": 0})
     trial.wait("hibernation", lambda: trial.status()["phase"] == "Hibernated")
     try:
