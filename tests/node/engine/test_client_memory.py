@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import time
 from contextlib import ExitStack
 
 import grpc
@@ -25,13 +26,31 @@ def accepted(stack, port, attempts, tls=None):
     return sum(connect(stack, ("127.0.0.1", port), tls, "127.0.0.2") is not None for _ in range(attempts))
 
 
-def freeze(stack, port, response_bytes):
-    """Requests a stream of responses with open HTTP/2 windows, and never reads them."""
-    raw = Raw(port)
-    stack.enter_context(raw.sock)
+def request_flood(raw, response_bytes, end=True):
+    """Requests a stream of responses with open HTTP/2 windows, and returns its ID."""
+    raw.auto_window = False
     raw.h2.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1 << 30})
     raw.h2.increment_flow_control_window(1 << 30)
-    raw.request(FLOOD, message(b"%d 10000" % (response_bytes // 10_000)), end=False)
+    return raw.request(FLOOD, message(b"%d 10000" % (response_bytes // 10_000)), end=end)
+
+
+def freeze(stack, port, response_bytes):
+    """Requests a stream of responses, and never reads them."""
+    raw = Raw(port)
+    stack.enter_context(raw.sock)
+    request_flood(raw, response_bytes, end=False)
+
+
+def wait_until_output_stops(server, floods):
+    """Waits until `floods` streams have started and their sockets accept no more output."""
+
+    def has_stopped():
+        before_bytes = server.stat("client_bytes_out")
+        time.sleep(0.3)
+        return server.stat("client_bytes_out") == before_bytes
+
+    wait_for(lambda: sum(event[0] == native.EV_STREAM_MESSAGE for event in server.events) == floods, "the requests")
+    wait_for(has_stopped, "full sockets")
 
 
 @pytest.mark.parametrize(("port_tls", "client_tls", "weight"), [(True, True, 4), (False, False, 1), (True, False, 1)])
@@ -85,4 +104,32 @@ def test_clients_that_stop_reading_are_reset_above_the_budget_and_a_reading_clie
         assert server.stat("stalled_connections_reset") == 0, "the kernel holds only a small part of each response"
         server.engine.limit_client_memory(UNLIMITED_BYTES, 4 << 20)
         assert len(call(b"40000000", timeout=60)) == 40_000_000
-        assert 0 < server.stat("stalled_connections_reset") == 21 - server.stat("connections")
+        wait_for(lambda: 0 < server.stat("stalled_connections_reset") == 21 - server.stat("connections"), "the resets")
+
+
+def test_a_reading_client_may_alone_exceed_the_budget(server):
+    server.engine.limit_client_memory(UNLIMITED_BYTES, 64 << 10)
+    with ExitStack() as stack:
+        paused = Raw(server.port)
+        stack.enter_context(paused.sock)
+        stream = request_flood(paused, 2_000_000)
+        wait_until_output_stops(server, 1)
+        assert server.stat("stalled_connections_reset") == 0
+        assert len(paused.answer(stream)[0]) == 200 * len(message(bytes(10_000)))
+
+
+def test_the_client_that_stopped_reading_first_is_reset_first(server):
+    server.engine.limit_client_memory(UNLIMITED_BYTES, UNLIMITED_BYTES)
+    with ExitStack() as stack:
+        paused = Raw(server.port)  # The oldest connection must not be the first choice.
+        stack.enter_context(paused.sock)
+        paused.answer(paused.request(ECHO, message(b"")))
+        for _ in range(20):
+            freeze(stack, server.port, 5_000_000)
+        wait_until_output_stops(server, 20)
+        stream = request_flood(paused, 5_000_000)
+        wait_until_output_stops(server, 21)
+        server.engine.limit_client_memory(UNLIMITED_BYTES, 4 << 20)
+        assert accepted(stack, server.port, 1) == 1  # Any event on a connection starts a measurement.
+        wait_for(lambda: server.stat("stalled_connections_reset"), "a reset")
+        assert len(paused.answer(stream)[0]) == 500 * len(message(bytes(10_000)))

@@ -529,6 +529,9 @@ impl Client {
             context.send_buffer_bound_bytes += self.socket.pending() - pending_bytes;
             match self.socket.flush() {
                 Ok(n) => {
+                    if n > 0 {
+                        self.socket.written_at = Some(context.now);
+                    }
                     budget = budget.saturating_sub(n);
                     add(&context.exchange.counters.client_bytes_out, n as u64);
                     if matches!(self.protocol, Protocol::Http2(_)) {

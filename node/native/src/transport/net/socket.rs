@@ -31,7 +31,10 @@ pub struct Socket {
     is_full: bool,
     /// All bytes that the kernel has accepted.
     sent_bytes: u64,
-    /// The bytes that the other side had acknowledged at the last measurement, and when that number last grew.
+    /// When the kernel last accepted output. The owner of a socket that is measured must set it.
+    pub written_at: Option<Instant>,
+    /// The bytes that the other side had acknowledged at the last measurement, and the time of its last progress. The
+    /// time is `None` if no output was outstanding.
     received: (u64, Option<Instant>),
     /// Whether the kernel may have unread data.
     pub readable: bool,
@@ -75,6 +78,7 @@ impl Socket {
             written: 0,
             is_full: false,
             sent_bytes: 0,
+            written_at: None,
             received: (0, None),
             readable: true,
             hung_up: false,
@@ -158,20 +162,26 @@ impl Socket {
     }
 
     /// Returns the memory of the output that the other side has not received, in this process and in the kernel. Also
-    /// returns the time of the last measurement that found progress.
-    pub fn measure_send_buffers(&mut self, now: Instant) -> (usize, Option<Instant>) {
+    /// returns the time of its last progress.
+    ///
+    /// Progress is dated by the last write. Measurements are rare, so their own time would make a client that stopped
+    /// reading long ago look as recent as a client that still reads.
+    pub fn measure_send_buffers(&mut self) -> (usize, Option<Instant>) {
         let kernel_bytes = match self.received.0 < self.sent_bytes {
             true => unacknowledged_bytes(&self.stream),
             false => 0,
         };
         let received_bytes = self.sent_bytes.saturating_sub(kernel_bytes as u64);
-        if received_bytes > self.received.0 {
-            self.received = (received_bytes, Some(now));
+        if received_bytes > self.received.0 || self.received.1.is_none() {
+            self.received = (received_bytes, self.written_at);
         }
         let own_bytes = match self.pending() {
             0 => 0,
             _ => self.plain.capacity() + self.out.capacity(),
         };
+        if own_bytes + kernel_bytes == 0 {
+            self.received.1 = None; // An idle client is not stalled.
+        }
         (own_bytes + kernel_bytes, self.received.1)
     }
 

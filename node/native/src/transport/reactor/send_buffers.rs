@@ -4,6 +4,9 @@
 //! container. Only a system call for each socket reveals the kernel's part. The reactor therefore measures only when
 //! the output since the last measurement may have exceeded the budget. It then resets the connections whose clients
 //! have received nothing for the longest time.
+//!
+//! The connection with the latest progress may exceed the budget. One fast reader can have megabytes in flight, up to
+//! the kernel's `tcp_wmem`. That is no reason to reset that connection or all others.
 
 use super::event_loop::{Connection, Reactor};
 use crate::transport::queues::counters::add;
@@ -21,16 +24,18 @@ impl Reactor {
         if max_bytes == 0 || self.context.send_buffer_bound_bytes <= max_bytes {
             return;
         }
-        let (now, mut holders) = (self.context.now, Vec::new());
+        let mut holders = Vec::new();
         for (token, slot) in &mut self.connections {
             if let Connection::Client(client) = &mut slot.connection
-                && let (bytes @ 1.., received_at) = client.socket().measure_send_buffers(now)
+                && let (bytes @ 1.., received_at) = client.socket().measure_send_buffers()
             {
                 holders.push((received_at, token, bytes));
             }
         }
         holders.sort_unstable();
+        let latest_bytes = holders.pop().map_or(0, |(_, _, bytes)| bytes);
         let mut total_bytes: usize = holders.iter().map(|(_, _, bytes)| bytes).sum();
+        total_bytes += latest_bytes.min(max_bytes / 8);
         for (_, token, bytes) in holders {
             if total_bytes <= max_bytes - max_bytes / 8 {
                 break;
