@@ -212,6 +212,6 @@ def test_the_first_member_on_the_backup_host_is_kept_while_that_host_is_cordoned
 def test_an_unusable_named_backup_stalls_the_restore(metadata, status, text):
     world = LocalBackupWorld(restoring({"backup": "nightly"}))
     world.store(BACKUPS, {"metadata": {"name": "nightly", **metadata}, "status": status})
-    world.run(10)
+    world.run(11)
     stalled = world.condition("Stalled")
     assert stalled["reason"] == "PreparationFailed" and text in stalled["message"]
