@@ -242,6 +242,8 @@ def test_tls_and_authentication_stay_required_after_the_secrets_are_lost():
     world = World({**sample(3), "tls": {}, "auth": {}})
     world.settle()
     settings, password = world.pod_of(1)["spec"]["containers"][0]["env"], world.accounts.passwords["root"]
+    # Claims that record no defaults do not get the default of new clusters.
+    settings.remove({"name": "RAFTKV_AUTO_COMPACTION_WHEN_FULL", "value": "true"})
     confirm(recreated(world))
     loop = world.operator()
     for _ in range(60):
