@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 import pytest
+from raftkv_node.server.metrics.counters import LATENCY_BUCKETS
 
 from tests.deployment.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Workload
 from tests.deployment.e2e.kube import NAME, Kubectl, member_pods, wait_until
@@ -88,6 +89,9 @@ SHOWN: dict[tuple[str, str], Shown] = {
     ("Stalled disks", "{{member}}"): Shown(_between(0, 0), _named("None")),
     ("Volume space", "available"): Shown(_between(1e-6, 1)),
     ("Volume space by member", "{{member}}"): Shown(_between(WRITTEN, 1 << 50), _pods()),
+    ("Commit latency distribution", "{{le}}"): Shown(
+        _count(0, 2 * ALL_PUTS), _named(*map(repr, LATENCY_BUCKETS), "+Inf")
+    ),
     ("Commit latency by stage, p99", "{{stage}}"): Shown(_part_of_a_put, STAGES),
     ("Commit latency by stage, p50", "{{stage}}"): Shown(_part_of_a_put, STAGES),
     ("Commit latency", "p50"): Shown(_part_of_a_put),
