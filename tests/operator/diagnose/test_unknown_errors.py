@@ -30,7 +30,7 @@ PLACES = (*CALLS, *REQUIRED_READS, *START_STEPS)
 def _run(world: ErrorWorld, minutes: int) -> None:
     """Runs a new operator process, so that every call also tests a restart."""
     history = ClusterHistory(world, world.operator())
-    for operation in (("pass", 10), ("wait", minutes), ("pass", 2)):
+    for operation in (("pass", 11), ("wait", minutes), ("pass", 2)):
         history.do(operation)
 
 
