@@ -143,8 +143,11 @@ def test_a_helm_upgrade_that_discards_the_other_values_changes_nothing(
     cluster, schedule = before = stored()
     with pytest.raises(RenderError, match=r"spec\.replicas is required.*--reuse-values"):
         upgrade("--set=spec.version=9.9.9")
-    with pytest.raises(RenderError) as refused:
+    with pytest.raises(RenderError, match="would delete the backup schedule"):
         upgrade("--set=spec.version=9.9.9,spec.replicas=5")
+    file.write_text(yaml.safe_dump({"backupSchedule": schedule}))
+    with pytest.raises(RenderError) as refused:
+        upgrade(f"--values={file}", "--set=spec.version=9.9.9,spec.replicas=5")
     for field in ("tls.clientCertAuth", "audit", "networkPolicy", "options.autoCompaction.retention"):
         assert field + REFUSAL in str(refused.value)
     assert stored() == before
