@@ -14,7 +14,7 @@ import pytest
 _TESTS = Path(__file__).parent
 _RULES = [
     *(f"m{number}" for number in range(1, 21)),
-    *(f"d{number}" for number in range(1, 34)),
+    *(f"d{number}" for number in range(1, 35)),
     *(f"l{number}" for number in range(1, 9)),
     *(f"e{number}" for number in range(1, 9)),
 ]
