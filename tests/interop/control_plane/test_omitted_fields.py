@@ -145,7 +145,7 @@ def test_a_helm_upgrade_that_discards_the_other_values_changes_nothing(
         upgrade("--set=spec.version=9.9.9")
     with pytest.raises(RenderError, match="would delete the backup schedule"):
         upgrade("--set=spec.version=9.9.9,spec.replicas=5")
-    file.write_text(yaml.safe_dump({"backupSchedule": schedule}))
+    file.write_text(yaml.safe_dump({"backupSchedule": values["backupSchedule"]}))
     with pytest.raises(RenderError) as refused:
         upgrade(f"--values={file}", "--set=spec.version=9.9.9,spec.replicas=5")
     for field in ("tls.clientCertAuth", "audit", "networkPolicy", "options.autoCompaction.retention"):

@@ -203,7 +203,10 @@ def test_user_secret_metadata_follows_the_spec_and_keeps_annotations_added_by_ot
     _edit(world, auth=AUTH)
     world.settle()
     meta = _secret(world)["metadata"]
-    assert "copy" not in meta["labels"] and meta["annotations"] == {"copied": "today", "raftkv.dev/namespace": "default"}
+    assert "copy" not in meta["labels"] and meta["annotations"] == {
+        "copied": "today",
+        "raftkv.dev/namespace": "default",
+    }
 
 
 def test_a_user_certificate_has_only_client_auth_usage_and_is_reissued_before_expiry_and_on_ca_rotation() -> None:
