@@ -101,6 +101,11 @@ def test_l3_a_new_cluster_skips_the_rollback_period() -> None:
     assert level_status(replaced, 0.0) == LevelStatus(NEXT, HELD), "all members are new, but their data is not"
 
 
+def test_l3_a_new_cluster_passes_the_base_level_in_one_change() -> None:
+    runs = dict.fromkeys(STATE.runs, PRESENT._replace(new=True))
+    assert level_status(replace(STATE, configuration=configuration(level=0), runs=runs), 0.0) == LevelStatus(NEXT)
+
+
 @pytest.mark.parametrize("level", range(BASE_LEVEL))
 def test_l5_a_level_below_the_base_level_rises_at_once_and_no_further(level: int) -> None:
     held = ObservedState(configuration(level=level), 1, {1: LATER}, {1}, None, restarting=True)
