@@ -17,7 +17,7 @@ KEY_BYTES: Final = 185 if _IS_COMPILED else 250
 """A key's entry, the header of its name, and its slots in the table and in the sorted set."""
 RESERVE_BYTES: Final = 64 if _IS_COMPILED else 96
 """Memory that a live key may need at any time. Its deletion adds a version, and a growing table exists twice."""
-LEASE_BYTES: Final = 300
+LEASE_BYTES: Final = 450
 """A lease, including the deadline that a member adds when it becomes the leader."""
 ATTACHED_KEY_BYTES: Final = 150
 
