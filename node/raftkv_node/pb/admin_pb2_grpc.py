@@ -284,7 +284,7 @@ class AdminServicer:
         raise NotImplementedError('Method not implemented!')
 
     def SetPasswordOnly(self, request, context):
-        """Sets whether a user must log in with a password, so that a client certificate with that name identifies nobody.
+        """Sets whether a user must log in with a password, so that a client certificate with that name identifies no user.
         Any member accepts it. Requires feature level 5.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
