@@ -151,7 +151,7 @@ class Metrics:
         self.quorum_completed: dict[int, int] = {}
         self.round_trips: dict[int, Histogram] = {}
         self.methods: dict[int, MethodCounters] = {}
-        self.quota_compactions = 0
+        self.compactions_when_full = 0
         self.turns = 0
         self.proposals_failed = 0
         self.slow_applies = 0

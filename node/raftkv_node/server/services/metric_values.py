@@ -147,7 +147,7 @@ def _event_loop(metrics: Metrics) -> Values:
         "etcd_disk_backend_defrag_duration_seconds": metrics.defragmentation.seconds,
         "raftkv_defrag_failures_total": metrics.defragmentation.failures,
         "raftkv_defrag_reclaimed_bytes_total": metrics.defragmentation.reclaimed_bytes,
-        "raftkv_compactions_when_full_total": metrics.quota_compactions,
+        "raftkv_compactions_when_full_total": metrics.compactions_when_full,
         "raftkv_turns_total": metrics.turns,
         "raftkv_turn_duration_seconds": metrics.turn,
         "raftkv_batch_requests": metrics.batch_requests,

@@ -85,7 +85,7 @@ def test_the_leader_discards_the_oldest_history_shortly_before_the_quota_and_kee
     (revision,) = rig.run()
     assert revision < rig.store.revision * 0.4
     assert 55 < rig.percent < 75
-    assert (rig.metrics.quota_compactions, rig.lines.getvalue().count(COMPACTED_LINE)) == (1, 1)
+    assert (rig.metrics.compactions_when_full, rig.lines.getvalue().count(COMPACTED_LINE)) == (1, 1)
     assert "reached its quota" not in rig.lines.getvalue()
 
 
@@ -176,9 +176,9 @@ def test_a_raft_follower_compacts_only_if_it_stays_at_its_own_quota(rig):
 def test_a_lost_proposal_is_repeated_and_counted_once(rig):
     rig.fill(95)
     lost = [revision for _ in range(30) if (revision := rig.tick())]
-    assert len(lost) == 2 and rig.metrics.quota_compactions == 0
+    assert len(lost) == 2 and rig.metrics.compactions_when_full == 0
     assert rig.run() == lost[:1]
-    assert rig.metrics.quota_compactions == 1
+    assert rig.metrics.compactions_when_full == 1
 
 
 def test_no_more_history_is_discarded_while_a_read_delays_the_purge(rig):
