@@ -126,8 +126,10 @@ ROLL_OUT_REBUILD = Procedure("build.md", "## Roll out the rebuilt images", "helm
 RESTART_ON_REBUILD = Procedure(
     "build.md", "## Roll out without a registry", "kubectl rollout", "kubectl raftkv restart", "kubectl delete"
 )
-BACK_UP = Procedure("backup.md", "## Back up", "kubectl create secret", "kubectl raftkv backup", "kubectl get")
-RESTORE = Procedure("backup.md", "### On Kubernetes", _MANIFEST, _APPLY, _WAIT)
+BACK_UP = Procedure(
+    "backup.md", "## With custom resources", "kubectl create secret", "kubectl raftkv backup", "kubectl get"
+)
+RESTORE = Procedure("restore.md", "### On Kubernetes", _MANIFEST, _APPLY, _WAIT)
 RECOVER = Procedure(
     "troubleshoot.md",
     "## The quorum is lost",
