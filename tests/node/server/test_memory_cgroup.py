@@ -102,6 +102,18 @@ def test_a_full_member_survives_the_largest_deletion_that_it_accepts(tmp_path: P
         wait_until("a cleared alarm", running.members[0].healthy)
 
 
+def test_a_full_member_survives_the_revocation_of_a_lease_that_holds_all_keys(tmp_path: Path) -> None:
+    with limited_cluster(tmp_path, 1, *limits()) as running, channel(running.members[0].endpoint) as connection:
+        kv, leases = rpc_pb2_grpc.KVStub(connection), rpc_pb2_grpc.LeaseStub(connection)
+        lease = leases.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=3600), timeout=loads.TIMEOUT_SECONDS).ID
+        keys = loads.fill(kv, lease=lease)
+        report(running.members[0], f"full at {keys} keys")
+        leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease), timeout=loads.TIMEOUT_SECONDS)
+        assert loads.count(kv, 0, keys) == 0
+        report(running.members[0], "revoked")
+        assert running.members[0].stop() == 0
+
+
 def test_a_member_without_room_for_two_indexes_catches_up_from_a_snapshot(tmp_path: Path) -> None:
     with limited_cluster(tmp_path, 3, *limits()) as running:
         for member in running.members:

@@ -33,9 +33,10 @@ def key(number: int, key_bytes: int = 32) -> bytes:
     return (b"%s%09d" % (PREFIX, number)).ljust(key_bytes, b".")
 
 
-def put_keys(kv: Any, first: int, key_bytes: int = 32) -> bool:
+def put_keys(kv: Any, first: int, key_bytes: int = 32, lease: int = 0) -> bool:
     """Writes `KEYS_PER_TXN` keys in one transaction. Returns False if it is rejected with NOSPACE."""
-    puts = [{"request_put": {"key": key(first + at, key_bytes), "value": b"v"}} for at in range(KEYS_PER_TXN)]
+    keys = (key(first + at, key_bytes) for at in range(KEYS_PER_TXN))
+    puts = [{"request_put": {"key": one, "value": b"v", "lease": lease}} for one in keys]
     try:
         kv.Txn(rpc_pb2.TxnRequest(success=puts), timeout=TIMEOUT_SECONDS)
     except grpc.RpcError as error:
@@ -45,9 +46,11 @@ def put_keys(kv: Any, first: int, key_bytes: int = 32) -> bool:
     return True
 
 
-def fill(kv: Any, first: int = 0, key_bytes: int = 32, until: Callable[[int], bool] = lambda _keys: False) -> int:
+def fill(
+    kv: Any, first: int = 0, key_bytes: int = 32, until: Callable[[int], bool] = lambda _keys: False, lease: int = 0
+) -> int:
     """Writes new keys until NOSPACE, or `until` their number. Returns the number of the first key that is missing."""
-    while not until(first) and put_keys(kv, first, key_bytes):
+    while not until(first) and put_keys(kv, first, key_bytes, lease):
         first += KEYS_PER_TXN
     return first
 

@@ -10,14 +10,11 @@ from typing import Final
 from raftkv_node.server.consensus.memory_alarm import MemoryAlarm
 from raftkv_node.server.space.gate import deleted_keys
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, EtcdError
+from raftkv_node.store.mvcc.index_memory import deletion_bytes
 from raftkv_node.store.store import Store
 
 MAX_UNCHECKED_COST: Final = 128
 """A cheaper request is always accepted. It deletes about a thousand keys at most (`fairness/write_cost.py`)."""
-TOMBSTONE_BYTES: Final = 320
-"""Memory of a key's deletion until it is committed, without the key."""
-KEY_COPIES: Final = 2
-"""The commit queue and LMDB's transaction each hold the key."""
 DELETION_EXCEEDS_MEMORY: Final = EtcdError(
     RESOURCE_EXHAUSTED,
     "raftkv: this deletion does not fit in the member's memory limit; compact and delete fewer keys at a time, or "
@@ -28,4 +25,4 @@ DELETION_EXCEEDS_MEMORY: Final = EtcdError(
 def exceeds_memory(store: Store, memory: MemoryAlarm, kind: int, payload: bytes) -> bool:
     """Returns whether the range deletions in a valid command need more memory than is left."""
     keys, key_bytes = deleted_keys(store, kind, payload, only_ranges=True)
-    return keys > 0 and keys * TOMBSTONE_BYTES + key_bytes * KEY_COPIES > memory.deletion_room_bytes()
+    return keys > 0 and deletion_bytes(keys, key_bytes) > memory.deletion_room_bytes()

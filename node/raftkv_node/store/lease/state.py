@@ -21,6 +21,8 @@ from raftkv_node.store.sorted_keys import MERGE_THRESHOLD_KEYS, SortedKeys
 STORED_BYTES: Final = LEASE_ID.size + LEASE.size
 MAX_UNORDERED_KEYS: Final = 1024
 """A lease with more keys keeps them in order. A Kubernetes API server attaches at most 1,000 keys to a lease."""
+SMALL_LEASE_KEYS: Final = 10_000
+"""A lease with at most this many keys can be deleted in the memory that a full member has left (D34)."""
 
 
 @final
@@ -29,6 +31,7 @@ class Leases:
 
     __slots__ = (
         "_keys",
+        "_ordered_counts",
         "_within",
         "changed",
         "deleted_total",
@@ -37,6 +40,7 @@ class Leases:
         "lease_of",
         "orphans",
         "remaining",
+        "surplus_keys",
         "ttls",
     )
 
@@ -53,6 +57,10 @@ class Leases:
         self.orphans: Final[dict[int, dict[bytes, int]]] = {}
         """For each missing lease, the keys that named it when the store was opened, with their mod revisions (E8)."""
         self._keys: Final[dict[int, bytes | set[bytes] | SortedKeys]] = {}
+        self._ordered_counts: Final[dict[int, int]] = {}
+        """The size of each `SortedKeys` in `_keys`, which cannot count itself in constant time."""
+        self.surplus_keys = 0
+        """The attached keys beyond the first `SMALL_LEASE_KEYS` of each lease."""
         self._within: Final[dict[int, IntervalSet]] = {}
         """For a lease with several keys, the last permission that contained all of them. Without it, every keep-alive
         and put would check up to `MAX_UNORDERED_KEYS` keys, or every gap between the permitted ranges."""
@@ -145,10 +153,12 @@ class Leases:
                 ordered = SortedKeys()
                 ordered.build(keys)
                 self._keys[lease] = ordered
+                self._count_ordered(lease, len(keys))
         elif isinstance(keys, bytes):
             self._keys[lease] = {keys, key}
         else:
             keys.add(key)
+            self._count_ordered(lease, 1)
             if len(keys.fresh) >= MERGE_THRESHOLD_KEYS:
                 keys.merge()
 
@@ -158,12 +168,21 @@ class Leases:
         if lease is None:
             return
         keys = self._keys[lease]
+        if isinstance(keys, SortedKeys):
+            self._count_ordered(lease, -1)
         if not isinstance(keys, bytes):
             keys.remove(key)
             if keys:
                 return
             self._within.pop(lease, None)
         del self._keys[lease]
+
+    def _count_ordered(self, lease: int, added_keys: int) -> None:
+        before = self._ordered_counts.pop(lease, 0)
+        after = before + added_keys
+        self.surplus_keys += max(after, SMALL_LEASE_KEYS) - max(before, SMALL_LEASE_KEYS)
+        if after:
+            self._ordered_counts[lease] = after
 
     def keys(self, lease: int, limit: int = 0) -> list[bytes]:
         """Returns the first `limit` keys (0 means all) that are attached to `lease`, in order."""

@@ -20,6 +20,10 @@ RESERVE_BYTES: Final = 64 if _IS_COMPILED else 96
 LEASE_BYTES: Final = 450
 """A lease, including the deadline that a member adds when it becomes the leader."""
 ATTACHED_KEY_BYTES: Final = 150
+TOMBSTONE_BYTES: Final = 320
+"""Memory of a key's deletion until it is committed, without the key."""
+KEY_COPIES: Final = 2
+"""The commit queue and LMDB's transaction each hold a deleted key."""
 
 
 class IndexMemory(NamedTuple):
@@ -35,13 +39,20 @@ class IndexTooLarge(Exception):
     """The index of a backend needs more memory than it was given."""
 
 
+def deletion_bytes(keys: int, key_bytes: int) -> int:
+    """Returns the memory that one entry needs to delete keys whose total length is `key_bytes`."""
+    return TOMBSTONE_BYTES * keys + KEY_COPIES * key_bytes
+
+
 def estimate(mvcc: Mvcc) -> IndexMemory:
     """Returns the estimate. Any thread may call it, because it reads only single numbers."""
     index, leases = mvcc.index, mvcc.leases
     keys = len(index.entries)
     lease_bytes = LEASE_BYTES * len(leases.ttls) + ATTACHED_KEY_BYTES * len(leases.lease_of)
+    # An expiry cannot be rejected, so the memory for the deletion of a large lease is reserved while it grows.
+    expiry_bytes = deletion_bytes(leases.surplus_keys, leases.surplus_keys * index.key_bytes // max(keys, 1))
     return IndexMemory(
         used_bytes=KEY_BYTES * keys + index.key_bytes + index.older_version_bytes + lease_bytes,
         history_bytes=KEY_BYTES * index.deleted_keys + index.deleted_key_bytes + index.older_version_bytes,
-        reserve_bytes=RESERVE_BYTES * (keys - index.deleted_keys),
+        reserve_bytes=RESERVE_BYTES * (keys - index.deleted_keys) + expiry_bytes,
     )

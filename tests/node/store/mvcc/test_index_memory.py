@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import random
 import tracemalloc
+from contextlib import closing
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.mvcc.index_memory import IndexTooLarge, estimate
+from raftkv_node.store.lease import state
+from raftkv_node.store.mvcc.index_memory import RESERVE_BYTES, IndexTooLarge, deletion_bytes, estimate
 from raftkv_node.store.store import Store
 
 from tests.support.store.driver import Driver, fast_folder
@@ -71,6 +73,25 @@ def test_the_estimate_is_close_to_the_allocated_memory(driver, key_bytes, versio
     finally:
         tracemalloc.stop()
     assert 0.9 < estimate(driver.store.mvcc).used_bytes / allocated_bytes < 1.5
+
+
+@pytest.mark.slow
+def test_d34_the_deletion_of_a_large_lease_is_reserved_until_its_keys_are_detached(driver):
+    keys, large, other = state.SMALL_LEASE_KEYS + 1000, 1, 2
+
+    def reserved_bytes(store=driver.store):
+        return estimate(store.mvcc).reserve_bytes - RESERVE_BYTES * keys
+
+    driver.grant(large)
+    driver.grant(other)
+    put_keys(driver, keys, lease_of=lambda _number: large)
+    assert reserved_bytes() == deletion_bytes(1000, 1000 * 32)
+    put_keys(driver, 500, lease_of=lambda _number: other)
+    assert reserved_bytes() == deletion_bytes(500, 500 * 32)
+    with closing(driver.reopen()) as restarted:
+        assert reserved_bytes(restarted.store) == deletion_bytes(500, 500 * 32)
+        put_keys(restarted, 2000)
+        assert reserved_bytes(restarted.store) == 0
 
 
 def test_opening_stops_once_the_index_exceeds_its_limit(tmp_path):
