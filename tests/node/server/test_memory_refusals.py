@@ -8,6 +8,7 @@ from contextlib import ExitStack
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.runtime.conditions import TOO_MANY_CONNECTIONS
 from raftkv_node.server.services.large_deletions import DELETION_EXCEEDS_MEMORY
 
 from tests.support.engine.raw_http2 import Raw, message
@@ -58,6 +59,25 @@ def test_d34_a_member_restarts_to_install_a_snapshot_that_does_not_fit_beside_it
         wait_until("a member that serves reads", lambda: lagging.get("/readyz")[0] == 200)
         with channel(lagging.endpoint) as own:
             assert loads.count(rpc_pb2_grpc.KVStub(own), 0, keys) == keys
+
+
+def test_d34_a_member_with_more_connections_than_the_others_closes_them_when_the_index_needs_their_memory(tmp_path):
+    with cluster(tmp_path, 3, "disk", (LIMIT,)) as running, ExitStack() as stack:
+        kv = rpc_pb2_grpc.KVStub(stack.enter_context(channel(running.leader().endpoint)))
+        crowded = next(one for one in running.members if not one.leads())
+        watch = rpc_pb2_grpc.WatchStub(stack.enter_context(channel(crowded.endpoint))).Watch
+        responses = watch(iter([rpc_pb2.WatchRequest(create_request={"key": b"idle"})]), timeout=60)
+        assert next(responses).created
+        address = ("127.0.0.1", crowded.client_port)
+        assert any(loads.connect(stack, address, None, "127.0.0.2") is None for _ in range(2000))
+
+        loads.fill(kv, key_bytes=KEY_BYTES)
+        with pytest.raises(grpc.RpcError) as closed:
+            next(responses)
+        assert closed.value.details() == TOO_MANY_CONNECTIONS.message
+        wait_until("closed connections", lambda: crowded.metric("raftkv_connections") < 10)
+        assert loads.connect(stack, address, None) is not None
+        assert [one for one in running.members if "closing the client connections" in one.log_text()] == [crowded]
 
 
 def test_a_caller_of_the_admin_api_stays_connected_above_the_connection_limit(tmp_path):

@@ -1,5 +1,7 @@
 """Moves the clients of a member that cannot follow a working quorum to other members (M20).
 
+A member also releases its clients once if their connections no longer fit beside its index (D34).
+
 Only a write that was never proposed gets `WRITE_NOT_ACCEPTED`, because clients repeat it. A waiting lock may have
 written its key, so it ends like a stream. A GOAWAY precedes each refusal, because a client that has only a Service's
 address would otherwise retry on the same connection.
@@ -16,11 +18,19 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.fairness.batch import Calls
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.node.state import NodeState
-from raftkv_node.server.runtime.conditions import IS_LEAVING, RETRIED_LIKE_WRITES, WRITE_NOT_ACCEPTED, Ability
+from raftkv_node.server.runtime.conditions import (
+    IS_LEAVING,
+    RETRIED_LIKE_WRITES,
+    TOO_MANY_CONNECTIONS,
+    WRITE_NOT_ACCEPTED,
+    Ability,
+)
 from raftkv_node.server.services.frontend import Frontend
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.validate import is_read_only
 
+MEMORY_RELEASE_INTERVAL_SECONDS: Final = 10.0
+"""Minimum time between two releases for memory. A connection closes only when its calls have finished."""
 _LOGINS: Final = frozenset({Method.AUTHENTICATE, Method.AUTH_STATUS})
 """These begin with a linearizable read, which succeeds until the member lags."""
 _ATTEMPTED: Final = frozenset({Method.RANGE_STREAM, *(one for one in Method if one.service == CLUSTER)})
@@ -36,6 +46,22 @@ class ClientRelease:
     def __init__(self, node: NodeState) -> None:
         self._node = node
         self._is_active = False
+        self._next_memory_release_at = 0.0
+
+    def release_for_memory(self, now: float, member: Member, frontend: Frontend) -> None:
+        """Closes all client connections if they are about to exceed the memory limit. Those that fit may return."""
+        memory = member.memory_alarm
+        if now < self._next_memory_release_at or not memory.has_excess_connections:
+            return
+        self._next_memory_release_at = now + MEMORY_RELEASE_INTERVAL_SECONDS
+        self._node.logger.warn(
+            "closing the client connections, because the index needs their memory",
+            connection_bytes=memory.connection_bytes,
+            limit_bytes=memory.limit_bytes,
+            remedy="raise the memory limit, or spread clients over members",
+        )
+        self._node.engine.drain_clients()
+        frontend.end_waiting_calls(TOO_MANY_CONNECTIONS)
 
     def tick(self, member: Member, frontend: Frontend) -> None:
         node, config = self._node, self._node.config
