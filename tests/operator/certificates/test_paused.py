@@ -77,6 +77,18 @@ def test_a_user_keeps_its_own_certificate():
     assert len(changed(world)) == 4
 
 
+def test_a_restarted_operator_renews_the_certificate_of_a_user_that_only_the_data_declares():
+    spec = {"replicas": 1, "tls": {"clientCertAuth": True}}
+    world = World({**spec, "auth": {"users": [{"name": "shop", "clientCertificate": True}]}})
+    world.settle()
+    world.apply(spec)
+    world.settle()
+    wait(pause(world), days=61)
+    secret = stored(world, "demo-user-shop")
+    assert secret.chain[0].subject.rfc4514_string() == "CN=shop" and secret.expires - world.now > timedelta(days=89)
+    assert all(write.startswith("merge Secret") for write in changed(world))
+
+
 def test_requests_and_edits_wait_for_the_end_of_the_pause_but_delay_no_renewal():
     world = pause(settled(1), tls={"names": ["db.example.com"]}, auth={**DEFAULT_AUTH, "rootPasswordSecretName": "new"})
     world.store(SECRETS, {"metadata": {"name": "new"}, "data": {"password": "bmV3"}})
