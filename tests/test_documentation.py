@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from tests.support.manual import PAGES, ROOT, anchors, page_name
 from tools import reference
+from tools.restart_fields import children
 
 
 @cache
@@ -64,11 +67,28 @@ def test_the_testing_page_lists_every_regression_test_for_a_known_etcd_or_raft_b
     assert written <= named
 
 
+def _fields(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yields the path and schema of each field that is not a mere group of other fields."""
+    for name, field in children(schema, path):
+        if "properties" not in field:
+            yield name, field
+        yield from _fields(field, name)
+
+
+@pytest.mark.parametrize("kind", ["RaftKVCluster", "RaftKVBackup", "RaftKVBackupSchedule"])
+def test_crd_field_descriptions_state_their_defaults(kind: str) -> None:
+    """The reference has no other column for them."""
+    defaulted = {path: field for path, field in _fields(reference._schema("spec", kind)) if field.get("default")}
+    assert defaulted
+    for path, field in defaulted.items():
+        assert f"defaults to {field['default']}".lower() in field["description"].lower(), path
+
+
 def test_crd_field_descriptions_correctly_state_whether_a_change_restarts_members() -> None:
     schema = reference._schema("spec")
     claims = {
         path: found[1] == "the members"
-        for path, field in reference._fields(schema)
+        for path, field in _fields(schema)
         if (found := re.search(r"restarts (the members|no member)", field["description"]))
     }
     assert claims["auth.users[].weight"] and not claims["quotas"]

@@ -27,6 +27,7 @@ ROOT = Path(__file__).parents[1]
 CHART = ROOT / "charts" / "raftkv-operator"
 PAGES = [*sorted((ROOT / "docs" / "reference").glob("*.md")), CHART / "README.md", ROOT / "docs/internals/testing.md"]
 _TABLE = re.compile(r"(<!-- table ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+_RESTART = re.compile(r" (?:A change|Changing it|Changing them) restarts the members(?: one at a time)?\.")
 
 
 @cache
@@ -38,39 +39,41 @@ def _schema(part: str, kind: str = "RaftKVCluster") -> dict[str, Any]:
     return found
 
 
-def _fields(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yields the path and schema of each field that is not a mere group of other fields."""
+def _location() -> dict[str, Any]:
+    """Returns the schema of a storage location, which several fields share."""
+    found: dict[str, Any] = _schema("spec", "RaftKVBackup")["properties"]["to"]
+    return found
+
+
+def _rows(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, str]]:
+    """Yields the table rows of the fields below ``path``. Locations and restarts have their own sections."""
     for name, field in children(schema, path):
+        meaning = _RESTART.sub("", field["description"])
+        if field.get("properties", {}).keys() == _location()["properties"].keys():
+            yield f"`{name}`", f"{meaning} See [its fields](backups.md#locations)."
+            continue
         if "properties" not in field:
-            yield name, field
-        yield from _fields(field, name)
+            yield f"`{name}`", meaning
+        yield from _rows(field, name)
 
 
-def _default(field: dict[str, Any]) -> str:
-    value = field.get("default")
-    if value is None:
-        return ""
-    return f"`{str(value).lower() if isinstance(value, bool) else value}`"
-
-
-def _field_table(fields: Iterable[tuple[str, dict[str, Any]]]) -> str:
-    rows = ((f"`{path}`", _default(field), field["description"]) for path, field in fields)
-    return _table(("field", "default", "meaning"), rows)
+def _field_table(rows: Iterable[tuple[str, str]]) -> str:
+    return _table(("field", "meaning"), rows)
 
 
 def spec(kind: str) -> str:
-    """Returns the table of spec fields, with path, default and description."""
-    return _field_table(_fields(_schema("spec", kind)))
+    """Returns the table of spec fields, with path and description."""
+    return _field_table(_rows(_schema("spec", kind)))
 
 
 def cluster_spec() -> str:
     """Returns a table of a RaftKVCluster's simple fields, followed by a section for each group of fields."""
     simple, sections = [], []
     for name, field in children(_schema("spec"), ""):
-        if inner := list(_fields(field, name)):
+        if inner := list(_rows(field, name)):
             sections.append(f"### spec.{name}\n\n{field['description']}\n\n{_field_table(inner)}")
         else:
-            simple.append((name, field))
+            simple.append((f"`{name}`", field["description"]))
     return "\n\n".join([_field_table(simple), *sorted(sections)])
 
 
@@ -220,6 +223,7 @@ TABLES: dict[str, Callable[[], str]] = {
     ),
     "flags": flags_markdown,
     **{f"metrics-{section}": partial(member_metrics, section) for section in SECTIONS},
+    "location": lambda: _field_table(_rows(_location())),
     "member-abilities": lambda: _table(
         ("Ability", "A member without it"), ((_words(ability.name), ability.value) for ability in Ability)
     ),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import groupby
 from shutil import get_terminal_size
 from textwrap import fill
 
@@ -32,17 +33,16 @@ def flags_help() -> str:
 
 
 def flags_markdown() -> str:
-    """Returns the Markdown tables for ``docs/reference/flags.md``."""
+    """Returns the Markdown tables for ``docs/reference/flags.md``. Adjacent flags with the same text share a row."""
     sections = []
     for treatment, (title, last_column) in _SECTIONS.items():
         has_defaults = treatment is Treatment.IMPLEMENTED
         heading = ["flag, variables and other key in the file", *["default"] * has_defaults, last_column]
         rows = [heading, ["---"] * len(heading)]
-        for flag in _rows(treatment):
+        for (default, text), flags in groupby(_rows(treatment), key=lambda flag: (flag.default, flag.help)):
             # The names share a column, because separate columns would push the description off the page.
-            names = _code(*(f"--{name}" for name in flag.names), *flag.variables, *flag.keys)
-            default = [_code(flag.default or "")] * has_defaults
-            rows.append([names, *default, flag.help])
+            names = (_code(*(f"--{name}" for name in flag.names), *flag.variables, *flag.keys) for flag in flags)
+            rows.append(["<br>".join(names), *[_code(default or "")] * has_defaults, text])
         sections.append("\n".join([f"## {title}", "", *(f"| {' | '.join(row)} |" for row in rows)]))
     return "\n\n".join(sections)
 
