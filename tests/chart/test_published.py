@@ -1,4 +1,4 @@
-"""The install guide names the charts and images that the release workflow publishes."""
+"""The steps for installing a published release name the charts and images that the release workflow publishes."""
 
 import os
 import re
@@ -15,7 +15,7 @@ from tests.support.procedures import Procedure
 from tools import ROOT
 
 REGISTRY = "ghcr.io/OWNER"
-GUIDE = Procedure("install.md", "## From a published release")
+GUIDE = Procedure("../CONTRIBUTING.md", "### Install a published release")
 PRINT_INSTEAD_OF_PUSHING = """
 docker() { echo "pushed $5"; }
 helm() { if [ "$1" = push ]; then echo "pushed $3/$(basename "$2" "-$VERSION.tgz")"; else "$HELM" "$@"; fi; }
