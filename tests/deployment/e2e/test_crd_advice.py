@@ -159,7 +159,9 @@ def test_the_advice_for_a_removed_field_loses_nothing(shared_owner: Owner, case:
     if top == "auth":
         owner.specs[CLUSTER]["auth"] = STATED_AUTH
         owner.accept(CLUSTER, {})
-        before = before if before["auth"].get("managed") is False else with_app(before)
+        if before["auth"].get("managed") is not False:
+            # The edit must omit only the case's field. Omitting app as well would delete that user on purpose.
+            before, fields = with_app(before), with_app(fields) if "auth" in fields else fields
     owner.accept(kind, before)
     owner.wait_until_reconciled(ready=case.field not in NEVER_READY)
     message = owner.submit(kind, fields, without=top)
