@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from raftkv_node.raft.messages import Message, MessageType
-from raftkv_node.raft.quorum import joint_agreed_value
-from raftkv_node.raft.reads import ReadBatch, ReadFailureReason, ReadRequest, ReadState
+from raftkv_node.raft.quorum import has_majority, joint_agreed_value
+from raftkv_node.raft.reads import ReadFailureReason, ReadRequest, ReadState
 from raftkv_node.raft.snapshots import Snapshots
 from raftkv_node.raft.types import LEADER, NO_MEMBER
 
@@ -31,15 +31,14 @@ class ReadIndex(Snapshots):
             self._flush_needed = True
 
     def _flush_reads(self) -> None:
-        """Starts a confirmation round for the reads of this turn, or forwards them to the leader."""
+        """Confirms the reads of this turn, or forwards them to the leader."""
         if self.role is LEADER:
             if self._reads.unsealed and self._may_serve_reads():
-                self._reads.seal(self._next_read_round(), self._log.committed)
-                if self._peers:
-                    self._send_heartbeats()
-                self._confirm_reads()
+                self._answer_reads_confirmed_by_senders()
+                if self._reads.unsealed:
+                    self._start_read_round()
         elif self._forwarded_reads.unsent:
-            # The response takes two round trips, and a leader tolerates one of up to an election timeout.
+            # The response takes up to two round trips, and a leader tolerates one of up to an election timeout.
             number = self._forwarded_reads.send(self._tick + 2 * self.config.election_ticks)
             self._send(Message(MessageType.READ_INDEX, self.id, self.leader_id, self.term, sequence=number))
 
@@ -49,6 +48,41 @@ class ReadIndex(Snapshots):
         Until then, its commit index may be behind writes that were already acknowledged to clients.
         """
         return self._own_term_committed()
+
+    def _answer_reads_confirmed_by_senders(self) -> None:
+        """Answers the forwarded reads that need no round, and leaves the others unsealed."""
+        requests, self._reads.unsealed = self._reads.unsealed, []
+        for request in requests:
+            if request.origin != NO_MEMBER and self._forms_quorum_with(request.origin):
+                self._answer_read(request, self._log.committed)
+            else:
+                self._reads.unsealed.append(request)
+
+    def _forms_quorum_with(self, sender: int) -> bool:
+        """Returns whether this leader and the sender of a forwarded read are a majority of each active voter set.
+
+        The read then needs no round, because this leader's commit index covers every write that was acknowledged
+        before the read began:
+
+        1. The sender created its request after the read began, and the request carries the sender's term at that time.
+           `step` passes on only a request of this leader's term.
+        2. This leader is still in that term. Terms never decrease, so neither member was in a later term when the
+           read began. Neither had therefore voted in a later term.
+        3. Any quorum that could elect a successor includes one of the two, because they are a quorum of the active
+           configuration, and only one change is uncommitted at a time (M8). So no later term had a leader then.
+        4. Every acknowledged write was therefore committed in this term or before it, and `_may_serve_reads` holds.
+
+        An echo of a new round proves exactly step 1 for its sender. A delayed or duplicated request changes nothing,
+        because its response serves only the reads that had begun before the request was created.
+        """
+        configuration, witnesses = self.configuration, (self.id, sender)
+        return has_majority(configuration.voters, witnesses) and has_majority(configuration.voters_outgoing, witnesses)
+
+    def _start_read_round(self) -> None:
+        self._reads.seal(self._next_read_round(), self._log.committed)
+        if self._peers:
+            self._send_heartbeats()
+        self._confirm_reads()
 
     def _next_read_round(self) -> int:
         """Returns a round number that no heartbeat of this term has carried yet."""
@@ -65,17 +99,15 @@ class ReadIndex(Snapshots):
         """Answers the reads whose round a quorum has echoed."""
         if self._reads.count:
             for batch in self._reads.confirmed(self._confirmed_round()):
-                self._answer_reads(batch)
+                for request in batch.requests:
+                    self._answer_read(request, batch.index)
 
-    def _answer_reads(self, batch: ReadBatch) -> None:
-        for request in batch.requests:
-            if request.origin == NO_MEMBER:
-                self._read_states.append(ReadState(batch.index, request.context))
-            else:
-                kind = MessageType.READ_INDEX_RESPONSE
-                self._send(
-                    Message(kind, self.id, request.origin, self.term, index=batch.index, sequence=request.number)
-                )
+    def _answer_read(self, request: ReadRequest, index: int) -> None:
+        if request.origin == NO_MEMBER:
+            self._read_states.append(ReadState(index, request.context))
+        else:
+            kind = MessageType.READ_INDEX_RESPONSE
+            self._send(Message(kind, self.id, request.origin, self.term, index=index, sequence=request.number))
 
     def _handle_heartbeat_response(self, message: Message) -> None:
         super()._handle_heartbeat_response(message)

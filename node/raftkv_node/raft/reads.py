@@ -9,7 +9,8 @@ messages carry the term, so an echo cannot be attributed to the wrong round (com
 
 A member that is not the leader forwards the reads of a turn as one request with its own sequence number. These numbers
 start at a random 64-bit value after each restart, so that a response to an earlier incarnation matches no request. The
-caller's contexts are never sent.
+caller's contexts are never sent. If the sender and the leader are a quorum, as two of three voters are, the request
+itself replaces the round (`ReadIndex._forms_quorum_with`).
 """
 
 from __future__ import annotations

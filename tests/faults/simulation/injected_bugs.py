@@ -11,12 +11,13 @@ from dataclasses import dataclass, field, replace
 
 from raftkv_node.raft.configuration import Configuration, ConfigurationChange
 from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.quorum import has_majority
 from raftkv_node.raft.raft import Raft
 from raftkv_node.raft.ready import Ready
 from raftkv_node.raft.types import Entry, EntryType, HardState, ProposalRef
 
 from tests.faults.simulation.node import SimNode
-from tests.faults.simulation.setup import Setup, changes, churn, crashes, freezes, mixed, resets
+from tests.faults.simulation.setup import Setup, changes, churn, crashes, freezes, mixed, resets, stranded_pairs
 from tests.faults.simulation.storage import ModelLog
 from tests.faults.simulation.world import World
 
@@ -77,6 +78,29 @@ class ReusedReadContext(Raft):
 
     def _next_read_round(self) -> int:
         return 1
+
+
+class AnyVoterConfirmsItsRead(Raft):
+    """A voter's forwarded read needs no round, however many voters there are."""
+
+    def _forms_quorum_with(self, sender: int) -> bool:
+        return sender in self.configuration.voters
+
+
+class LearnerConfirmsItsRead(Raft):
+    """The sender of a forwarded read counts toward the quorum even if it does not vote."""
+
+    def _forms_quorum_with(self, sender: int) -> bool:
+        configuration = self.configuration
+        is_small = len(configuration.voters) <= 3 and not configuration.joint
+        return is_small and self.id in configuration.voters
+
+
+class IncomingVotersConfirmReads(Raft):
+    """The sender of a forwarded read and the leader need not be a majority of the outgoing voters."""
+
+    def _forms_quorum_with(self, sender: int) -> bool:
+        return has_majority(self.configuration.voters, (self.id, sender))
 
 
 class ResentForward(Raft):
@@ -178,6 +202,14 @@ BUGS = [
     ),
     injected("two changes in flight", "ONE_CHANGE_IN_FLIGHT", raft=TwoChangesInFlight, shape=changes),
     injected("reused read context", "LINEARIZABLE_READ", raft=ReusedReadContext, shape=freezes),
+    injected("read confirmed by a minority", "LINEARIZABLE_READ", raft=AnyVoterConfirmsItsRead, shape=stranded_pairs),
+    injected("read confirmed by a learner", "LINEARIZABLE_READ", raft=LearnerConfirmsItsRead, shape=stranded_pairs),
+    injected(
+        "read confirmed by the incoming voters",
+        "LINEARIZABLE_READ",
+        raft=IncomingVotersConfirmReads,
+        shape=stranded_pairs,
+    ),
     injected("doubled forwarded proposal", "M16_APPLIED_ONCE", "M16_REJECTED", raft=ResentForward),
     injected("doubled forwarded proposal after a reset", "M16_APPLIED_ONCE", raft=ResentForward, shape=resets),
     injected("renumbered forwarded proposal", "M16_APPLIED_ONCE", raft=RenumberedForward, shape=resets),

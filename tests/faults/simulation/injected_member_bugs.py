@@ -30,6 +30,7 @@ from tests.faults.simulation.cluster import MemberWorld, absences, everything, s
 from tests.faults.simulation.disk import SimFiles
 from tests.faults.simulation.fakes import SimStore
 from tests.faults.simulation.injected_bugs import (
+    AnyVoterConfirmsItsRead,
     ChangeWithoutOwnTermCommit,
     OwnCountBeforeDurable,
     PriorTermCommit,
@@ -40,7 +41,7 @@ from tests.faults.simulation.injected_bugs import (
     VoteWithoutLogCheck,
 )
 from tests.faults.simulation.member import MemberNode
-from tests.faults.simulation.setup import Setup, changes, churn, freezes, resets
+from tests.faults.simulation.setup import Setup, changes, churn, freezes, resets, stranded_pairs
 from tests.support.adr.harness import last_lsn
 
 
@@ -251,6 +252,7 @@ BUGS = [
     core("change without an own-term commit", ChangeWithoutOwnTermCommit, "OWN_TERM_BEFORE_CHANGE", shape=changes),
     core("two changes in flight", TwoChangesInFlight, "ONE_CHANGE_IN_FLIGHT", shape=changes),
     core("reused read context", ReusedReadContext, "LINEARIZABLE", shape=freezes),
+    core("read confirmed by a minority", AnyVoterConfirmsItsRead, "LINEARIZABLE", shape=stranded_pairs),
     core("doubled forwarded proposal", ResentForward, "M16_APPLIED_ONCE", "M16_REJECTED", shape=everything),
     core("doubled forwarded proposal after a reset", ResentForward, "M16_APPLIED_ONCE", shape=resets),
     core("renumbered forwarded proposal", RenumberedForward, "M16_APPLIED_ONCE", shape=resets),

@@ -31,6 +31,8 @@ class Faults:
     change: float = 0.3
     transfer: float = 0.1
     freeze: float = 0.0
+    freeze_pair: float = 0.0
+    """The leader and one other member are cut off together and paused, as when their host is suspended."""
     power: float = 0.4
     """The fraction of crashes that are power cuts, in worlds that model disks."""
     away: float = 0.0
@@ -147,6 +149,12 @@ def crashes(rng: random.Random) -> Setup:
 def freezes(rng: random.Random) -> Setup:
     """Leaders are cut off and stopped, and wake up believing that they lead."""
     faults = Faults(lose=0.0, crash=0.0, partition=0.0, sleep=0.0, change=0.1, freeze=0.8, fault_every=200)
+    return Setup(rng.choice((3, 5)), rng.random() < 0.3, faults=faults, clients=8)
+
+
+def stranded_pairs(rng: random.Random) -> Setup:
+    """A deposed leader still has one member that follows it, and forwards reads to it."""
+    faults = Faults(lose=0.0, crash=0.0, partition=0.0, sleep=0.0, change=0.3, freeze_pair=0.8, fault_every=200)
     return Setup(rng.choice((3, 5)), rng.random() < 0.3, faults=faults, clients=8)
 
 

@@ -18,7 +18,7 @@ from tests.faults.simulation.combined.configuration import combined
 from tests.faults.simulation.combined.world import CombinedWorld
 from tests.faults.simulation.hardware_world import HardwareWorld, failing_disks, losses, zones
 from tests.faults.simulation.node import Timing
-from tests.faults.simulation.setup import DEFAULT_WAITS_SHARE, Faults, Setup
+from tests.faults.simulation.setup import DEFAULT_WAITS_SHARE, Faults, Setup, stranded_pairs
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
@@ -26,7 +26,7 @@ RUN_SECONDS = 600
 WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardwareWorld, "combined": CombinedWorld}
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
-    *(("member", shape) for shape in SHAPES),
+    *(("member", shape) for shape in (*SHAPES, stranded_pairs)),
 )
 """The shapes through which seeds rotate. The lossy shape is the most frequent, because it meets most goals."""
 GOALS = (

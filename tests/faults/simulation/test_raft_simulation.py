@@ -7,12 +7,13 @@ it.
 from __future__ import annotations
 
 import os
+import random
 
 import pytest
 
 from tests.faults.simulation.checks import Violation
 from tests.faults.simulation.injected_bugs import BUGS, InjectedBug
-from tests.faults.simulation.setup import PROFILES
+from tests.faults.simulation.setup import PROFILES, stranded_pairs
 from tests.faults.simulation.world import World
 
 FIRST, LAST = (int(part) for part in os.environ.get("RAFT_SIMULATION_SEEDS", "0:18").split(":"))
@@ -36,6 +37,13 @@ def run(seed: int) -> World:
 def test_a_fixed_seed_violates_no_raft_invariant(seed: int) -> None:
     world = run(seed)
     assert world.checks.committed, "nothing was ever committed"
+
+
+@pytest.mark.sample
+@pytest.mark.parametrize("seed", range(FIRST, LAST, 3))
+def test_a_deposed_leader_and_its_last_follower_serve_no_stale_read(seed: int) -> None:
+    world = World(seed, stranded_pairs(random.Random(seed))).run()
+    assert world.reads_served and world.reads_failed
 
 
 def test_a_raft_simulation_is_deterministic_for_a_seed() -> None:

@@ -378,6 +378,7 @@ class World:
             ("sleep", faults.sleep, self.sleep),
             ("away", faults.away, self.start_long_outage),
             ("freeze", faults.freeze, self.freeze),
+            ("freeze pair", faults.freeze_pair, self.freeze_pair),
             ("change", faults.change, self.change),
             ("transfer", faults.transfer, self.transfer),
             ("reset", faults.reset, self.reset),
@@ -444,11 +445,31 @@ class World:
     def freeze(self) -> None:
         """Cut a leader off and stop it; clients still reach it when it wakes up."""
         for node in self.leaders()[:1]:
-            self.groups = [{node.id}, set(self.nodes) - {node.id}]
-            self.checks.count("full partitions")
-            self.checks.count("pauses")
-            self.asleep[node.id] = self.now + self.rng.randint(50, 400)
-            self.note(f"{node.id} is cut off and sleeps until {self.asleep[node.id]}")
+            self.cut_off({node.id})
+            self.pause({node.id})
+
+    def freeze_pair(self) -> None:
+        """Cuts off a leader with one other member, and pauses both. The leader may first change its voters."""
+        for node in self.leaders()[:1]:
+            index, configuration = node.raft.committed_configuration
+            if others := sorted(configuration.ids - {node.id}):
+                pair = {node.id, self.rng.choice(others)}
+                self.cut_off(pair)
+                if self.rng.random() < 0.3:
+                    # The pair is a majority of the incoming voters, and the rest never learn of the change.
+                    voters = frozenset((*pair, self.rng.choice(others)))
+                    self.act(node, self.change_now, node, ConfigurationChange(voters=voters), index)
+                self.pause(pair)
+
+    def cut_off(self, members: set[int]) -> None:
+        self.groups = [members, set(self.nodes) - members]
+        self.checks.count("full partitions")
+
+    def pause(self, members: set[int]) -> None:
+        until = self.now + self.rng.randint(50, 400)
+        self.checks.count("pauses")
+        self.asleep.update(dict.fromkeys(members, until))
+        self.note(f"{sorted(members)} are cut off and sleep until {until}")
 
     def leaders(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.up and node.raft.is_leader]
