@@ -102,7 +102,6 @@ def _archive(storage: Storage, name: str) -> Backup:
     complete_index, _, complete_time = found.complete  # Shows the end of an archive that has lost its newest files.
     times += filter(None, (archive.time, complete_time))
     has_data = last is not None or complete_index > 0
-    has_gap = has_data and (chain is None or chain.index < max(complete_index, last.index if last else 0))
     return replace(
         archive,
         time=max(times, default=int(changed * 1000)),
@@ -112,7 +111,7 @@ def _archive(storage: Storage, name: str) -> Backup:
         has_data=has_data,
         is_disputed=chain is not None and chain.base in found.disputed,
         changed=changed,
-        problem=Damaged("files are missing (see raftkv archive status)") if has_gap else None,
+        problem=Damaged("files are missing (see raftkv archive status)") if found.has_gap() else None,
     )
 
 

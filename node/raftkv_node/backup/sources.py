@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from enum import Enum
@@ -12,6 +11,7 @@ from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.packed_storage import PackedStorage
 from raftkv_node.backup.archive.replay import PastState, Point, restored
+from raftkv_node.backup.archive.segments import Damaged
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.keys import KeyFile
 from raftkv_node.backup.packing import unpacked
@@ -24,6 +24,10 @@ from raftkv_node.util.usage import print_error
 _ETCD_DATA_DIR = (
     "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
     "that directory and run `etcdctl snapshot save`"
+)
+_GAP = (
+    "{place} lacks its newest state, because files of its log are missing after revision {revision}. To continue "
+    "without the later writes, request that revision: --to-revision={revision}, or revision: {revision} in a manifest"
 )
 
 
@@ -79,9 +83,8 @@ def open_source(
         storage = open_archive(place, keys)
         found = catalogue.read(storage)
         with restored(storage, point, found=found) as state:
-            last = found.last()
-            if point == Point() and last is not None and last.index > state.index:
-                print(f"warning: revisions after {state.revision} are lost, because files are missing", file=sys.stderr)
+            if point == Point() and found.has_gap():
+                raise Damaged(_GAP.format(place=storage.place, revision=state.revision))
             warn_if_disputed(state.is_disputed)
             yield state
         return

@@ -15,7 +15,7 @@ from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.continuity import LiveLog, OtherHistory
 from raftkv_node.backup.archive.replay import MixedHistories
 from raftkv_node.backup.archive.segments import ENTRY, Damaged, Entry, encode
-from raftkv_node.backup.restore_cli import verify_main
+from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.storage.locations import open_storage
 from raftkv_node.backup.storage.storage import StorageError
 
@@ -335,15 +335,19 @@ def test_missing_log_segment_is_detected_when_the_archiver_next_lists_its_files(
     assert world.restore() == (6, cluster.state)
 
 
-def test_verify_command_warns_of_lost_revisions_if_a_log_segment_is_missing(world, tmp_path, capsys):
+def test_an_archive_that_lacks_a_log_segment_is_restored_only_to_a_requested_revision(world, tmp_path, capsys):
     archived(world)
     place = tmp_path / "archive"
     for name, data in world.storage.files.items():
         open_storage(str(place)).put_bytes(name, data)
     assert verify_main([str(place)]) == 0 and not capsys.readouterr().err
     (place / world.storage.names(".entries")[2]).unlink()
-    assert verify_main([str(place)]) == 0
-    assert "revisions after 3 are lost" in capsys.readouterr().err
+    restore = [str(place), f"--data-dir={tmp_path / 'restored'}"]
+    for command, arguments in ((verify_main, [str(place)]), (restore_main, restore)):
+        assert command(arguments) == 75
+        assert "--to-revision=3" in capsys.readouterr().err
+    assert not (tmp_path / "restored").exists()
+    assert restore_main([*restore, "--to-revision=3"]) == 0
 
 
 def test_archiver_detects_a_deleted_snapshot_even_while_the_cluster_is_unreachable(world):

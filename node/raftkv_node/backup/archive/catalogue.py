@@ -205,6 +205,12 @@ class Catalogue:
         """Returns the chain of the newest snapshot, or None if there is no snapshot."""
         return self.chain(self.bases[-1]) if self.bases else None
 
+    def has_gap(self) -> bool:
+        """Returns whether the archive reached an entry that it cannot restore, because files are missing."""
+        last, chain = self.last(), self.newest()
+        reached_index = max(self.complete[0], last.index if last else 0)
+        return chain.index < reached_index if chain else bool(last or reached_index)
+
     def chains(self) -> list[Chain]:
         """Returns the restorable chains. Of consecutive chains that end at the same entry, only the oldest is
         listed."""
@@ -222,6 +228,12 @@ class Catalogue:
 def read(storage: Storage) -> Catalogue:
     """Lists the archive in `storage`. Raises `NotStored` if there is no archive."""
     cluster_id = int(_document(storage, ARCHIVE)["cluster_id"], 16)
+    # A running archiver records an entry after its file. Reading the record first therefore shows no false gap.
+    try:
+        document = _document(storage, COMPLETE)
+        complete = int(document["index"]), int(document["term"]), int(document["time"])
+    except (NotStored, Damaged):  # The file only extends the time range of an idle cluster.
+        complete = 0, 0, 0
     names = [file.name for file in storage.list(BASES)]
     bases, anchored, disputed = (
         [Base(*map(int, found.groups())) for name in names if (found := pattern.fullmatch(name))]
@@ -232,11 +244,6 @@ def read(storage: Storage) -> Catalogue:
         for file in storage.list(SEGMENTS)
         if (found := _SEGMENT.fullmatch(file.name))
     ]
-    try:
-        document = _document(storage, COMPLETE)
-        complete = int(document["index"]), int(document["term"]), int(document["time"])
-    except (NotStored, Damaged):  # The file only extends the time range of an idle cluster.
-        complete = 0, 0, 0
     return Catalogue(cluster_id, bases, segments, complete, anchored, disputed)
 
 
