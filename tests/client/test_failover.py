@@ -229,7 +229,7 @@ def test_lease_is_reported_lost_before_it_can_expire(monkeypatch: pytest.MonkeyP
     """The TTL counts from the moment when the last acknowledged renewal was sent."""
     now = [100.0]
     clock = SimpleNamespace(monotonic=lambda: now[0])
-    monkeypatch.setattr("raftkv_client.leases.time", clock)
+    monkeypatch.setattr("raftkv_client.leases._now", clock.monotonic)
     monkeypatch.setattr("raftkv_client.members.time", clock)
     keeping = LeaseKeeper(Members(2, 10, None, None, None), 6)
     run_flow(keeping.grant(), iter([message("LeaseGrantResponse")(ID=7, TTL=6).SerializeToString()]))
@@ -263,7 +263,7 @@ def test_the_observer_callback_receives_the_method_and_status_of_every_request_a
 
 def test_a_lease_is_renewed_before_use_if_granting_it_took_longer_than_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     now = [100.0]
-    monkeypatch.setattr("raftkv_client.leases.time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr("raftkv_client.leases._now", lambda: now[0])
 
     def answers() -> Iterator[bytes]:
         now[0] += 5

@@ -1,5 +1,6 @@
 """The client reports a lock that is lost, that it could not release, or that a data key blocks."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
@@ -87,17 +88,27 @@ def test_the_event_lost_is_true_only_while_it_is_set(connect, fake):
     lease.close()
 
 
+def test_a_lease_is_lost_after_its_host_was_suspended_for_its_ttl(monkeypatch):
+    keeper = LeaseKeeper(Members(1, 10, None, None, None), 60)
+    keeper.id = 7
+    keeper._extend(time.clock_gettime(time.CLOCK_BOOTTIME), 60)
+    assert not keeper.is_lost()
+    read_clock = time.clock_gettime
+    monkeypatch.setattr(time, "clock_gettime", lambda clock: read_clock(clock) + 60 * (clock == time.CLOCK_BOOTTIME))
+    assert keeper.is_lost()
+
+
 def test_a_held_lock_checks_its_key_more_often_than_every_third_of_its_ttl(monkeypatch):
-    clock = SimpleNamespace(monotonic=lambda: 0.0)
-    for module in ("leases", "members"):
-        monkeypatch.setattr(f"raftkv_client.{module}.time", clock)
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr("raftkv_client.members.time", clock)
+    monkeypatch.setattr("raftkv_client.leases._now", clock.monotonic)
     keeper = LeaseKeeper(Members(1, 10, None, None, None), 60)
     keeper.id, keeper.held_key = 7, KeyValue(b"l/7", b"", 5, 5, 1, 7)
     keeper._extend(0, 60)
     flow = keeper.keep()
     pause = next(flow)
     assert isinstance(pause, Pause) and pause.seconds < 20
-    clock.monotonic = lambda: pause.seconds
+    clock.now = pause.seconds
     assert flow.send(None).method == "Lease/LeaseKeepAlive"
     assert flow.send(message("LeaseKeepAliveResponse")(TTL=60).SerializeToString()).method == "KV/Range"
     with pytest.raises(StopIteration):

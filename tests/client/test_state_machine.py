@@ -9,7 +9,6 @@ import inspect
 import random
 import time
 from contextlib import suppress
-from types import SimpleNamespace
 
 import pytest
 from raftkv_client import Client, DeadlineExceeded, Error, LeaseLost, aio
@@ -33,7 +32,7 @@ class Environment:
         self.now = 0.0
         self.fault = ""
         self.renewed_at = {}
-        monkeypatch.setattr("raftkv_client.leases.time", SimpleNamespace(monotonic=lambda: self.now))
+        monkeypatch.setattr("raftkv_client.leases._now", lambda: self.now)
         in_thread, in_task = Threads._do, Tasks._do
 
         def do(threads, step, pause):
