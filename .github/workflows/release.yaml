@@ -72,7 +72,7 @@ jobs:
     runs-on: ubuntu-24.04
     strategy:
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"] # mypyc's modules fit only the version that compiled them.
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"] # mypyc's modules fit only the version that compiled them.
     container: python:${{ matrix.python }}-bookworm # The wheels run on this glibc and OpenSSL, and on later ones.
     steps:
       - uses: actions/checkout@v6
