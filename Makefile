@@ -386,6 +386,14 @@ kubernetes: venv
 	$(if $(STORE),,$(BIN)/python -m pytest tests/interop/control_plane/revert_scenarios.py)
 	$(if $(STORE),,$(BIN)/python -m pytest --capture=no tests/interop/control_plane/disk_stall_scenarios.py)
 
+## Test the CRDs' rules, the admission policies and the charts on the Kubernetes binaries on PATH.
+## KUBERNETES=1.30.3 downloads that version from conda-forge instead.
+test-kubernetes-version: venv
+	$(if $(KUBERNETES),bin=$$($(BIN)/python -c 'from tools.conda import installed; print(installed("kubernetes-server=$(KUBERNETES)"))') && PATH=$$bin:$$PATH &&) \
+	  kube-apiserver --version && $(PYTEST) \
+	  $(patsubst %,tests/interop/control_plane/test_%.py,manifests omitted_fields deletion_protection chart_policies) \
+	  tests/deployment/e2e/test_chart.py tests/deployment/e2e/test_refused_deletions.py
+
 ##@ Kubernetes in containers (docs/internals/real-cluster.md)
 
 ## Start a Kubernetes cluster with the operator. Run it again to load source changes.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,8 @@ from raftkv_playground import conda
 
 VERSION = "1.34"
 """The minor version of Kubernetes with which the playground is tested."""
+OLDEST_VERSION = "1.30"
+"""The oldest version that RaftKV supports. The playground accepts it and every later one from PATH."""
 PACKAGE = f"kubernetes-server={VERSION}.3"
 NAMES = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 _VERSION_SECONDS = 60
@@ -32,12 +35,12 @@ def cache() -> Path:
 
 
 def find() -> Programs:
-    """Returns the binaries on PATH if all have the tested version, and otherwise the downloaded binaries.
+    """Returns the binaries on PATH if all have the same supported version, and otherwise the downloaded binaries.
 
     Raises `conda.DownloadError` with the cause and the remedies.
     """
     on_path = [Path(path).absolute() for path in map(shutil.which, NAMES) if path]
-    if len(on_path) == len(NAMES) and all(map(_has_tested_version, on_path)):
+    if len(on_path) == len(NAMES) and _share_a_supported_version(on_path):
         return Programs(*on_path)
     directory = download()
     return Programs(*(directory / name for name in NAMES))
@@ -52,15 +55,22 @@ def download() -> Path:
     except conda.DownloadError as error:
         raise conda.DownloadError(
             f"{str(error).rstrip('.')}. Set {conda.MIRROR_VARIABLE} to a mirror of conda-forge, or put "
-            f"{NAMES[0]}, {NAMES[1]} and {NAMES[2]} of Kubernetes {VERSION} on PATH."
+            f"{NAMES[0]}, {NAMES[1]} and {NAMES[2]} of Kubernetes {OLDEST_VERSION} or later on PATH."
         ) from error
 
 
-def _has_tested_version(binary: Path) -> bool:
+def _share_a_supported_version(binaries: list[Path]) -> bool:
+    versions = set(map(_minor_version, binaries))
+    return len(versions) == 1 and min(versions) >= tuple(map(int, OLDEST_VERSION.split(".")))
+
+
+def _minor_version(binary: Path) -> tuple[int, ...]:
+    """Returns the major and minor version of a binary, or an empty tuple if it reports none."""
     try:
         output = subprocess.check_output(
             [binary, "--version"], stdin=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=_VERSION_SECONDS
         )
     except (OSError, subprocess.SubprocessError):
-        return False
-    return output.startswith(f"Kubernetes v{VERSION}.".encode())
+        return ()
+    found = re.match(rb"Kubernetes v(\d+)\.(\d+)\.", output)
+    return tuple(map(int, found.groups())) if found else ()

@@ -38,19 +38,21 @@ def empty_mirror(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[No
 
 
 @pytest.mark.parametrize(
-    ("scheduler", "uses_path"),
+    ("version", "scheduler", "uses_path"),
     [
-        (f"echo Kubernetes v{programs.VERSION}.0", True),
-        ("echo Kubernetes v1.20.15", False),
-        (f"echo Kubernetes v{programs.VERSION}0.1", False),
-        ("exit 1", False),
-        (None, False),
+        ("1.30", "echo Kubernetes v1.30.0", True),
+        ("1.38", "echo Kubernetes v1.38.0-rc.1", True),
+        ("1.100", "echo Kubernetes v1.100.2", True),
+        ("1.29", "echo Kubernetes v1.29.1", False),
+        ("1.38", "echo Kubernetes v1.34.1", False),
+        ("1.34", "exit 1", False),
+        ("1.34", None, False),
     ],
 )
-def test_binaries_on_path_are_used_only_if_all_have_the_tested_version(
-    scheduler: str | None, uses_path: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+def test_binaries_on_path_are_used_only_if_all_have_the_same_supported_version(
+    version: str, scheduler: str | None, uses_path: bool, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    scripts = dict.fromkeys(programs.NAMES, f"echo Kubernetes v{programs.VERSION}.1") | {"kube-scheduler": scheduler}
+    scripts = dict.fromkeys(programs.NAMES, f"echo Kubernetes v{version}.1") | {"kube-scheduler": scheduler}
     for name, script in scripts.items():
         if script:
             (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
@@ -69,7 +71,7 @@ def test_a_failed_download_prints_one_message_with_the_cause_and_both_remedies()
     progress, failure = done.stderr.splitlines()
     assert done.returncode == 1 and not done.stdout and progress.startswith("Downloading Kubernetes")
     assert failure.startswith("cannot start: cannot install kubernetes-server") and "/mirror" in failure
-    assert "Set CONDA_FORGE_URL" in failure and failure.endswith(f"of Kubernetes {programs.VERSION} on PATH.")
+    assert "Set CONDA_FORGE_URL" in failure and failure.endswith("of Kubernetes 1.30 or later on PATH.")
 
 
 @pytest.mark.slow
@@ -118,5 +120,7 @@ def test_a_signal_stops_the_download(number: int, monkeypatch: pytest.MonkeyPatc
     assert not conda.is_installed(programs.PACKAGE, programs.cache())
 
 
-def test_the_manual_lists_the_tested_version() -> None:
-    assert f"kube-scheduler | {programs.VERSION}" in (ROOT / "docs/build.md").read_text()
+def test_the_manual_and_the_charts_name_the_oldest_supported_version() -> None:
+    assert f"kube-scheduler | {programs.OLDEST_VERSION} or later" in (ROOT / "docs/build.md").read_text()
+    for chart in ("raftkv-cluster", "raftkv-operator"):
+        assert f'kubeVersion: ">={programs.OLDEST_VERSION}.0-0"' in (ROOT / "charts" / chart / "Chart.yaml").read_text()
