@@ -93,10 +93,10 @@ def test_small_cached_reads_are_served_without_a_worker_thread(driver, keys) -> 
         assert driver.store.cached_txn(Txn(success=[{"request_range": request}])) is not None, request
 
 
-def replay(watching: Watching, key: bytes) -> list[int]:
-    """Watches `key` from the first revision, as a member does. Returns the revisions of its events."""
+def replay(watching: Watching, key: bytes, range_end: bytes = b"") -> list[int]:
+    """Watches a key or a range from the first revision, as a member does. Returns the revisions of its events."""
     hub, stream = watching.hub, watching.hub.open_stream(0.0)
-    create(stream, key, start_revision=1, prev_kv=True)
+    create(stream, key, range_end, start_revision=1, prev_kv=True)
     while hub.unsynced:
         hub.resync_from_memory()
         if (job := hub.start_resync()) is not None:
@@ -115,6 +115,27 @@ def test_watcher_of_one_key_skips_the_history_of_other_keys(make_driver, monkeyp
     with backend_reads(driver) as ids:
         assert replay(Watching(driver), b"k0050") == [52, keys + 53]
     assert len(ids) == 2 * 20 + 1, "one slice for each event, and one previous record"
+
+
+@pytest.mark.parametrize("keys", [600, pytest.param(6000, marks=pytest.mark.slow)])
+def test_watcher_of_a_quiet_prefix_skips_the_history_of_other_keys(make_driver, keys) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    fill(driver, keys)
+    revisions = [driver.put(b"quiet/a").header.revision]
+    fill(driver, keys)
+    revisions.append(driver.delete(b"quiet/a").header.revision)
+    driver.commit()
+    with backend_reads(driver) as ids:
+        assert replay(Watching(driver), b"quiet/", b"quiet0") == revisions
+    assert len(ids) == resync_job.QUIET_RECORDS + 2, "the slice that shows that the prefix is quiet, and its records"
+
+
+@pytest.mark.parametrize("keys", [600, pytest.param(6000, marks=pytest.mark.slow)])
+def test_watcher_of_a_busy_prefix_does_not_search_the_index(driver, keys) -> None:
+    fill(driver, keys)
+    with patch.object(resync_job, "find_changes") as find_changes:
+        assert len(replay(Watching(driver), b"k", b"l")) == keys
+    find_changes.assert_not_called()
 
 
 def test_watcher_that_skipped_ahead_is_cancelled_if_its_previous_value_is_compacted(make_driver) -> None:

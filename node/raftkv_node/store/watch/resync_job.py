@@ -14,6 +14,7 @@ from raftkv_node.store.errors import StoreDamaged
 from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
 from raftkv_node.store.watch.cached_history import MAX_CACHED_EVENTS
 from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
+from raftkv_node.store.watch.indexed_history import Interval, find_changes
 from raftkv_node.store.watch.interval_map import IntervalMap
 from raftkv_node.store.watch.large_revision import LargeRevision
 from raftkv_node.store.watch.previous_records import PreviousRecords
@@ -30,6 +31,10 @@ JOB_BYTES = 4 << 20
 """A job also stops at the next revision boundary once its matching events reach this size."""
 SHORT_JOB_BYTES = 128 << 10
 """Replaces `JOB_BYTES` for a short job."""
+QUIET_RECORDS = 500
+QUIET_RATIO = 32
+"""A job consults the index once it has scanned `QUIET_RECORDS`, of which at most one in `QUIET_RATIO` was watched.
+Replays of busy ranges therefore never pay for the lookup."""
 
 
 class SizeLimits(NamedTuple):
@@ -51,8 +56,7 @@ class WatchSpec(NamedTuple):
     variant: Variant
 
 
-_Interval = tuple[bytes, bytes | None]
-_Change = tuple[bytes, int, bytes, bytes, list[_Interval], bytes | None]
+_Change = tuple[bytes, int, bytes, bytes, list[Interval], bytes | None]
 """A record's id, revision, key and data, the watched ranges that contain it, and the previous id if that is wanted."""
 
 
@@ -61,10 +65,10 @@ class Matcher:
 
     def __init__(self, specs: Sequence[WatchSpec]) -> None:
         self._specs = specs
-        self._keys: dict[bytes, _Interval] = {}
-        self._ranges: IntervalMap[_Interval] = IntervalMap()
-        self._batches: dict[_Interval, list[RevisionEvents]] = {}
-        self._with_prev: set[_Interval] = set()
+        self._keys: dict[bytes, Interval] = {}
+        self._ranges: IntervalMap[Interval] = IntervalMap()
+        self._batches: dict[Interval, list[RevisionEvents]] = {}
+        self._with_prev: set[Interval] = set()
         for spec in specs:
             interval = spec.key, spec.end
             if spec.end == spec.key + b"\0":
@@ -74,7 +78,7 @@ class Matcher:
             if spec.variant.prev:
                 self._with_prev.add(interval)
 
-    def intervals(self, key: bytes) -> list[_Interval]:
+    def intervals(self, key: bytes) -> list[Interval]:
         """Returns the watched ranges that contain `key`."""
         found = self._ranges.containing(key) if len(self._ranges) else []
         single = self._keys.get(key)
@@ -82,11 +86,11 @@ class Matcher:
             found.append(single)
         return found
 
-    def wants_prev(self, intervals: list[_Interval]) -> bool:
+    def wants_prev(self, intervals: list[Interval]) -> bool:
         """Returns whether any watcher of these ranges requested previous records."""
         return not self._with_prev.isdisjoint(intervals)
 
-    def add(self, revision: int, event: Event, intervals: list[_Interval]) -> None:
+    def add(self, revision: int, event: Event, intervals: list[Interval]) -> None:
         """Adds a change to the intervals that contain it."""
         for interval in intervals:
             batch = self._batches.setdefault(interval, [])
@@ -95,7 +99,7 @@ class Matcher:
             else:
                 batch.append((revision, [event]))
 
-    def add_all(self, revision: int, changes: list[tuple[Event, list[_Interval]]]) -> None:
+    def add_all(self, revision: int, changes: list[tuple[Event, list[Interval]]]) -> None:
         """Adds the changes of a revision."""
         for event, intervals in changes:
             self.add(revision, event, intervals)
@@ -103,7 +107,7 @@ class Matcher:
     def found(self) -> dict[Hashable, Encoded]:
         """Returns the encoded events for each watcher that has any."""
         found: dict[Hashable, Encoded] = {}
-        encoded: dict[tuple[_Interval, Variant], Encoded] = {}
+        encoded: dict[tuple[Interval, Variant], Encoded] = {}
         memo: Memo = {}
         for spec in self._specs:
             interval = spec.key, spec.end
@@ -187,26 +191,46 @@ class ResyncJob:
     def _changes(self, matcher: Matcher, last: int) -> Iterator[_Change]:
         """Yields the changes of the revisions from `first` to `last`, reading them in small slices."""
         start, end = record_id(self.first), record_id(last + 1)
-        mvcc = self._mvcc
-        while piece := mvcc.backend.reader.scan(start, end, SLICE_RECORDS, self._slice_bytes):
-            changes: list[_Change] = []
-            for rid, data in piece:
-                key, main, before_id = record_key(data), main_of(rid), None
-                intervals = matcher.intervals(key)
-                if intervals and main > self._compacted and matcher.wants_prev(intervals):
-                    with mvcc.lock:
-                        before_id = mvcc.index.before(key, main)
-                changes.append((rid, main, key, data, intervals, before_id))
-            self._previous.begin_slice(piece, [change[5] for change in changes if change[5] is not None])
+        scanned = watched = 0
+        has_used_index = False
+        while piece := self._mvcc.backend.reader.scan(start, end, SLICE_RECORDS, self._slice_bytes):
+            changes = self._match(matcher, piece)
             yield from changes
             start = piece[-1][0] + b"\0"
+            scanned, watched = scanned + len(piece), watched + len([change for change in changes if change[4]])
+            is_quiet = scanned >= QUIET_RECORDS and watched * QUIET_RATIO <= scanned
+            # The pin does not keep all records of the compact revision in the index.
+            if is_quiet and not has_used_index and main_of(start) > self._compacted:
+                has_used_index = True
+                ids, start = find_changes(self._mvcc, {(spec.key, spec.end) for spec in self.specs}, start, last)
+                yield from self._changes_by_id(matcher, ids)
             time.sleep(0)  # Yield the GIL to other threads.
+
+    def _changes_by_id(self, matcher: Matcher, ids: list[bytes]) -> Iterator[_Change]:
+        while records := self._mvcc.backend.reader.read_some(ids[:SLICE_RECORDS], self._slice_bytes):
+            yield from self._match(matcher, list(zip(ids, records, strict=False)))
+            ids = ids[len(records) :]
+            time.sleep(0)
+
+    def _match(self, matcher: Matcher, piece: list[tuple[bytes, bytes]]) -> list[_Change]:
+        """Returns the changes of a slice of (id, record) pairs, and prepares the reads of their previous records."""
+        mvcc = self._mvcc
+        changes: list[_Change] = []
+        for rid, data in piece:
+            key, main, before_id = record_key(data), main_of(rid), None
+            intervals = matcher.intervals(key)
+            if intervals and main > self._compacted and matcher.wants_prev(intervals):
+                with mvcc.lock:
+                    before_id = mvcc.index.before(key, main)
+            changes.append((rid, main, key, data, intervals, before_id))
+        self._previous.begin_slice(piece, [change[5] for change in changes if change[5] is not None])
+        return changes
 
     def _read_revisions(self) -> None:
         """Reads whole revisions up to the target or the job's limits. Stops before a revision that is too large."""
         matcher = Matcher(self.specs)
         open_revision = size = size_before = 0
-        taken: list[tuple[Event, list[_Interval]]] = []
+        taken: list[tuple[Event, list[Interval]]] = []
         for read, change in enumerate(self._changes(matcher, self.target)):
             rid, main, key, data, intervals, _ = change
             if main != open_revision:
@@ -241,7 +265,7 @@ class ResyncJob:
         """
         specs = [spec for spec in self.specs if spec.next_revision <= self.first]
         matcher = Matcher(specs)
-        kinds: dict[_Interval, dict[Variant, LargeRevision]] = {}
+        kinds: dict[Interval, dict[Variant, LargeRevision]] = {}
         for spec in specs:
             kind = kinds.setdefault((spec.key, spec.end), {})
             kind.setdefault(spec.variant, LargeRevision(self.first, spec.variant, self._sizes.response_bytes))
