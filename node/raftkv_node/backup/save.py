@@ -37,6 +37,8 @@ from .owners import RECORD_SUFFIX, Record, owner_from, write_record
 from .packing import packing_meanwhile
 from .stored import (
     DISPUTED,
+    INCOMPLETE,
+    NO_QUORUM,
     mark_incomplete,
     matching,
     warn_if_disputed,
@@ -45,6 +47,14 @@ from .stored import (
 
 Saved = dict[str, Any]
 """The result of a save: `bytes`, `revision` and `quorum`, plus the fields of `verify.Contents` if it was verified."""
+_SPARED_FROM_DISPUTE = (
+    f"the members hold different data, so the snapshot was saved as {{place}}{DISPUTED} instead of replacing "
+    "{place}: see raftkv dispute status"
+)
+_SPARED_WITHOUT_QUORUM = (
+    f"no member has a quorum, so the snapshot was saved as {{place}}{NO_QUORUM} instead of replacing {{place}}, which "
+    "may be newer: compare them with raftkv snapshot status"
+)
 
 
 class Origin(NamedTuple):
@@ -147,10 +157,18 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
         progress.begin("storing the snapshot")
         saved = {"bytes": part.stat().st_size, "quorum": origin.quorum, **contents}
         if found.is_disputed:
-            _spare_existing(storage, name, part, args.file)
+            if _exists(storage, name):
+                _store_beside(storage, name + DISPUTED, part)
+                raise RemoteError(_SPARED_FROM_DISPUTE.format(place=args.file))
             warn_if_disputed(True)
             saved["disputed"] = True
         if not origin.quorum:  # The marker comes first, so that an incomplete file is never without it.
+            # Credentials that cannot list also report the marker, so a new name stays usable with them.
+            has_complete_file = _exists(storage, name) and not _exists(storage, name + INCOMPLETE)
+            if has_complete_file:
+                mark_incomplete(args.file + NO_QUORUM, True)
+                _store_beside(storage, name + NO_QUORUM, part)
+                raise RemoteError(_SPARED_WITHOUT_QUORUM.format(place=args.file))
             mark_incomplete(args.file, True)
     if origin.quorum:
         with suppress(StorageError):  # Credentials may allow only uploads. A stale marker merely causes a warning.
@@ -158,17 +176,16 @@ def _save_to(storage: Storage, name: str, access: Access, args: argparse.Namespa
     return origin, saved
 
 
-def _spare_existing(storage: Storage, name: str, disputed: Path, place: str) -> None:
-    """If the name is taken, stores the disputed snapshot beside that file and raises `RemoteError` (D22)."""
+def _exists(storage: Storage, name: str) -> bool:
     with suppress(StorageError):  # Credentials may allow only uploads. The name may then be taken.
-        if storage.find(name) is None:
-            return
-    with disputed.open("rb") as file:
-        storage.put(name + DISPUTED, file, disputed.stat().st_size)
-    raise RemoteError(
-        f"the members hold different data, so the snapshot was saved as {place}{DISPUTED} instead of replacing "
-        f"{place}: see raftkv dispute status"
-    )
+        return storage.find(name) is not None
+    return True
+
+
+def _store_beside(storage: Storage, name: str, snapshot: Path) -> None:
+    """Stores a doubtful snapshot under another name, so that it replaces no trusted one (D22)."""
+    with snapshot.open("rb") as file:
+        storage.put(name, file, snapshot.stat().st_size)
 
 
 def _fetch_first(access: Access, part: Path, progress: Progress) -> Origin:

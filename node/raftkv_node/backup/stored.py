@@ -20,6 +20,8 @@ SUFFIXES: Final = (".db", ".db.zst", ".db.age", ".db.zst.age")
 INCOMPLETE: Final = ".incomplete"
 """Suffix of the marker. The snapshot itself has etcd's format, which has no room for a mark."""
 INCOMPLETE_WARNING: Final = "this snapshot was taken from a member without a quorum, and newer writes may be missing"
+NO_QUORUM: Final = ".no-quorum"
+"""Suffix of a snapshot from a member without a quorum, if a complete snapshot has the requested name."""
 DISPUTED: Final = ".disputed"
 """Suffix of a disputed snapshot whose requested name was taken."""
 DISPUTED_WARNING: Final = "this snapshot is disputed: the members held different data, and its member's may be wrong"

@@ -60,7 +60,7 @@ def test_verify_and_save_commands_report_the_same_summary_of_a_snapshot(saved, t
     assert run(tmp_path / "result", "verify", folder / "other.db") == (70, {"missing": True})
 
 
-def test_save_uses_the_most_current_member_and_marks_the_backup_incomplete_only_without_quorum(
+def test_a_save_without_quorum_uses_the_most_current_member_and_replaces_no_complete_snapshot(
     saved, tmp_path, monkeypatch
 ):
     applied, asked, path = {"a:1": 5, "b:1": 9, "c:1": 7}, [], tmp_path / "backup.db"
@@ -73,10 +73,18 @@ def test_save_uses_the_most_current_member_and_marks_the_backup_incomplete_only_
         return save.Origin(remote.endpoint, 1, not alone)
 
     monkeypatch.setattr(save, "fetch", fetch)
-    assert main(["save", str(path), "--endpoints=a:1,b:1,c:1"]) == 0
+    for _ in range(2):
+        assert main(["save", str(path), "--endpoints=a:1,b:1,c:1"]) == 0
     assert asked[-1] == "b:1" and path.with_name("backup.db.incomplete").exists()
     assert main(["save", str(path), "--endpoints=d:1"]) == 0
     assert list(tmp_path.iterdir()) == [path]
+
+    path.write_bytes(b"newer")
+    for _ in range(2):
+        assert main(["save", str(path), "--endpoints=a:1"]) == 1
+    names = ["backup.db", "backup.db.no-quorum", "backup.db.no-quorum.incomplete"]
+    assert sorted(one.name for one in tmp_path.iterdir()) == names
+    assert path.read_bytes() == b"newer" and main(["status", str(tmp_path / names[1])]) == 0
 
 
 def test_listing_backups_and_refusing_to_overwrite_them_require_no_cluster(tmp_path):
