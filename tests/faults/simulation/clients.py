@@ -265,6 +265,10 @@ class ClientWorld(World):
 
     # -- the history ---------------------------------------------------------------------------------------------------
 
+    def final_history(self) -> History:
+        """Returns the history for the checker. It is called once, at the end of the run."""
+        return self.history
+
     def check_history(self) -> None:
         """Checks that the client history is linearizable and that watches met their guarantees."""
         if len(self.history.operations) > MAX_OPERATIONS:
@@ -276,7 +280,7 @@ class ClientWorld(World):
             if watcher.node in members and watcher.watch is not None and watcher.watch.responses:
                 watcher.watch.complete_to = self.checks.model.revision
         try:
-            checked = check(self.history, MAX_ATTEMPTS)
+            checked = check(self.final_history(), MAX_ATTEMPTS)
         except Contradiction as contradiction:
             raise Violation("LINEARIZABLE_HISTORY", str(contradiction)) from contradiction
         except Undecided:

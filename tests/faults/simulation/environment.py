@@ -52,8 +52,7 @@ class SimEnvironment(MemberEnvironment):
         self._node = node
         self._write_limits = write_limits
         self.clock = node.world.clock
-        # No timestamp entries are written. They would change the runs that the recorded seeds reproduce.
-        self.unix_milliseconds = lambda: 0
+        self.unix_milliseconds = node.unix_milliseconds
         self.random = node.rng
         self.files = node.files
         self.simulated_volumes: list[Volume] = []

@@ -169,6 +169,10 @@ class MemberNode:
         """The time that the member's own clock shows."""
         return self.world.seconds()
 
+    def unix_milliseconds(self) -> int:
+        """A stopped wall clock, because timestamp entries would change the runs that the recorded seeds reproduce."""
+        return 0
+
     @property
     def raft(self) -> Raft:
         return self.member.raft

@@ -50,8 +50,9 @@ MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
 """Failures that are not shrunk, because a replay would kill or hang this process."""
 PROGRESS_SECONDS = 30
-COMBINED_EVERY = 3
-"""Every third seed runs the combined test. The number is coprime with `len(TURNS)`, so every shape keeps its share."""
+WORLD_EVERY = {"combined": 3, "restored": 7}
+"""Seeds that are a multiple of such a number run that world. The numbers are coprime with each other and with
+`len(TURNS)`, so every shape keeps its share."""
 LONG_FORM_RUNS = 60
 """A soak with this many combined runs fails if a mechanism never ran."""
 SEEDS_PER_PROCESS = 200
@@ -91,7 +92,8 @@ class Supply:
                     return
             if self.over or time.monotonic() >= self._deadline:
                 return
-            self.in_progress[seed] = run_of(seed, self._world or ("" if seed % COMBINED_EVERY else "combined"))
+            due = (world for world, every in WORLD_EVERY.items() if not seed % every)
+            self.in_progress[seed] = run_of(seed, self._world or next(due, ""))
             yield self.in_progress[seed]
 
 

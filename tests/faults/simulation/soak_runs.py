@@ -18,12 +18,18 @@ from tests.faults.simulation.combined.configuration import combined
 from tests.faults.simulation.combined.world import CombinedWorld
 from tests.faults.simulation.hardware_world import HardwareWorld, failing_disks, losses, zones
 from tests.faults.simulation.node import Timing
+from tests.faults.simulation.restored import RestoredWorld, restores
 from tests.faults.simulation.setup import DEFAULT_WAITS_SHARE, Faults, Setup, stranded_pairs
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600
 """A run that takes this long counts as hung. Most take two seconds."""
-WORLDS: dict[str, type[MemberWorld]] = {"member": MemberWorld, "hard": HardwareWorld, "combined": CombinedWorld}
+WORLDS: dict[str, type[MemberWorld]] = {
+    "member": MemberWorld,
+    "hard": HardwareWorld,
+    "combined": CombinedWorld,
+    "restored": RestoredWorld,
+}
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
     *(("member", shape) for shape in (*SHAPES, stranded_pairs)),
@@ -117,7 +123,9 @@ class Outcome:
 
 def run_of(seed: int, only_world: str = "") -> Run:
     """Returns the run of a seed. Consecutive seeds alternate between the shapes of `only_world`, or of `TURNS`."""
-    turns = [turn for turn in (*TURNS, ("combined", combined)) if turn[0] == only_world] or TURNS
+    turns = [
+        turn for turn in (*TURNS, ("combined", combined), ("restored", restores)) if turn[0] == only_world
+    ] or TURNS
     world, shape = turns[seed % len(turns)]
     rng = random.Random(seed ^ 0x50AC)
     setup = shape(rng)
