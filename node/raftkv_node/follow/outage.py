@@ -1,19 +1,22 @@
 """Decides whether a source that answers again was down, or was only cut off from this site.
 
-The evidence is in the members' `/metrics`, which etcd and RaftKV serve on their client ports. All of these must hold:
+The evidence is in the members' `/metrics`, which they serve on their client ports. All of these must hold:
 
 | evidence | excludes |
 | --- | --- |
 | Every member that answers started after the promotion began | A cut link |
-| The first of them has seen only one leader, which also answers | A rolling restart while the link was cut |
-| They are a majority, which has existed only briefly | A past restart of all members while the link was cut |
+| A majority of the members had stopped before the promotion began | A restart while the link was cut |
+| A majority has been running only briefly | An outage that ended long before the link returned |
 
-A real outage can fail these tests, for example after two elections. That only causes an alert instead of a fence.
+A real outage can fail these tests. That only causes an alert instead of a fence. etcd and RaftKV 0.9.0 always fail
+them, because they do not report when their previous process stopped.
 """
 
 from __future__ import annotations
 
+import math
 import ssl
+import time
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -31,23 +34,21 @@ MAX_RETURN_SECONDS: Final = 120.0
 DATE_RESOLUTION_SECONDS: Final = 1.0
 MAX_METRICS_BYTES: Final = 16 << 20
 _SCRAPE_SECONDS: Final = 2.0
-_ID, _STARTED, _LEADS, _LEADERS_SEEN = _METRICS = (
+_ID, _STARTED, _STOPPED = _METRICS = (
     "etcd_server_id",
     "process_start_time_seconds",
-    "etcd_server_is_leader",
-    "etcd_server_leader_changes_seen_total",
+    "raftkv_previous_process_stop_time_seconds",
 )
 
 
 @dataclass(frozen=True)
 class Process:
-    """The running process of one member of the source."""
+    """The running process of one member of the source. The Unix times are converted to this host's clock."""
 
     member_id: int
-    uptime_seconds: float
-    """Measured by the member's own clock, so the clocks of the two sites may differ."""
-    is_leader: bool
-    leaders_seen: int
+    started_at: float
+    previous_stopped_by: float
+    """The time by which the member's previous process had stopped. Infinite if the member does not report it."""
 
 
 @dataclass(frozen=True)
@@ -59,39 +60,38 @@ class Doubt:
     """If False, the evidence is incomplete, and more members may answer soon."""
 
 
-def doubt_outage(processes: Sequence[Process], voters: set[int], promoted_seconds_ago: float) -> Doubt | None:
-    """Returns None if the processes prove that the cluster of `voters` was down until a moment ago."""
-    by_member = {process.member_id: process for process in processes if process.member_id in voters}
-    oldest_first = sorted(by_member.values(), key=lambda process: -process.uptime_seconds)
+def doubt_outage(processes: Sequence[Process], voters: set[int], promoted_at: float, now: float) -> Doubt | None:
+    """Returns None if the processes prove that the cluster of `voters` was down from the promotion until recently."""
+    answered = {process.member_id: process for process in processes if process.member_id in voters}.values()
     majority = len(voters) // 2 + 1
-    if oldest_first and oldest_first[0].uptime_seconds >= promoted_seconds_ago + DATE_RESOLUTION_SECONDS:
+    if any(process.started_at <= promoted_at - DATE_RESOLUTION_SECONDS for process in answered):
         return Doubt("a member has been running since before the promotion")
-    if len(oldest_first) < majority or not any(process.is_leader for process in oldest_first):
-        return Doubt("the leader and a majority of the members do not report their uptime at /metrics", is_final=False)
-    # Uptimes that are this close do not show which member started first.
-    first_uptime = oldest_first[0].uptime_seconds - DATE_RESOLUTION_SECONDS
-    if any(process.leaders_seen > 1 for process in oldest_first if process.uptime_seconds >= first_uptime):
-        return Doubt("its members may have restarted one at a time")
-    if (serving_seconds := oldest_first[majority - 1].uptime_seconds) > MAX_RETURN_SECONDS:
+    down_count = sum(process.previous_stopped_by < promoted_at for process in answered)
+    silent_count = len(voters) - len(answered)
+    if down_count < majority:
+        text = "a majority of the members does not report at /metrics that it had stopped before the promotion"
+        return Doubt(text, is_final=down_count + silent_count < majority)
+    serving_seconds = now - sorted(process.started_at for process in answered)[majority - 1]
+    if serving_seconds > MAX_RETURN_SECONDS:
         return Doubt(f"it has been serving for {serving_seconds:.0f} s without being reachable")
     return None
 
 
 def read_process(url: str, access: Access) -> Process | None:
-    """Returns the process behind a client URL, or None if it does not report all facts."""
+    """Returns the process behind a client URL, or None if it does not report its ID and its start."""
     try:
         with closing(_connect(url, access)) as connection:
             connection.request("GET", "/metrics")
             response = connection.getresponse()
-            now = parsedate_to_datetime(response.getheader("Date", "")).timestamp()
+            clock_offset = time.time() - parsedate_to_datetime(response.getheader("Date", "")).timestamp()
             lines = response.read(MAX_METRICS_BYTES).decode().splitlines()
         families = text_string_to_metric_families("\n".join(line for line in lines if line.startswith(_METRICS)))
         samples = {sample.name: sample for family in families for sample in family.samples}
+        stopped_by = samples[_STOPPED].value if _STOPPED in samples else 0
         return Process(
             int(samples[_ID].labels["server_id"], 16),
-            now - samples[_STARTED].value,
-            bool(samples[_LEADS].value),
-            int(samples[_LEADERS_SEEN].value),
+            samples[_STARTED].value + clock_offset,
+            stopped_by + clock_offset if stopped_by else math.inf,
         )
     except (OSError, HTTPException, ValueError, KeyError):
         return None

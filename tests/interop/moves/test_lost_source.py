@@ -1,9 +1,11 @@
 """A promotion fences a source that was down, and never one that kept running. The sources are real processes."""
 
+import os
 import shutil
 import socket
 import subprocess
 import threading
+import time
 import urllib.request
 from contextlib import ExitStack, closing, contextmanager, suppress
 
@@ -12,6 +14,7 @@ import pytest
 from raftkv_node.follow.target import Target
 from raftkv_node.remote.client import Access, Remote
 from raftkv_node.remote.fence import fences, lift_fence
+from raftkv_node.server.datadir import last_alive
 
 from tests.interop.moves.harness import Client, Follow, urls, wait_until_caught_up
 from tests.support.machine import free_ports
@@ -121,11 +124,24 @@ def sites(directory, size=1, make=NodeProcess):
         yield Sites(first, second, directory, stack)
 
 
-@pytest.mark.parametrize(("size", "make"), [(1, EtcdProcess), pytest.param(3, NodeProcess, marks=pytest.mark.long)])
-def test_a_source_that_returns_after_a_power_failure_is_fenced_and_its_writes_are_reported(tmp_path, size, make):
-    with sites(tmp_path, size, make) as both:
+def backdate_outage(source):
+    """Lets the stopped members appear to have been down for long enough to prove it."""
+    for member in source.members:
+        os.utime(member.data_dir / last_alive.FILE_NAME, (0, time.time() - last_alive.MAX_AGE_SECONDS - 1))
+
+
+def wait_out_outage(_source):
+    time.sleep(last_alive.MAX_AGE_SECONDS + 1)
+
+
+@pytest.mark.parametrize(
+    ("size", "outage"), [(1, backdate_outage), pytest.param(3, wait_out_outage, marks=pytest.mark.long)]
+)
+def test_a_source_that_returns_after_a_power_failure_is_fenced_and_its_writes_are_reported(tmp_path, size, outage):
+    with sites(tmp_path, size) as both:
         both.cut()
         both.first.kill_all()
+        outage(both.first)
         assert "nothing has checked that the source is down" in both.promote()
         both.second.members[0].kill()
         both.second.start()
@@ -156,6 +172,22 @@ def test_a_promotion_beside_a_live_source_is_refused_unless_the_source_is_to_be_
         assert both.replica.put(b"drill") and both.source.put(b"production")
 
 
+@pytest.mark.parametrize(
+    ("size", "make"),
+    [(1, NodeProcess), *(pytest.param(*case, marks=pytest.mark.long) for case in ((3, NodeProcess), (1, EtcdProcess)))],
+)
+def test_a_drill_does_not_fence_production_that_restarts_just_before_the_link_returns(tmp_path, size, make):
+    with sites(tmp_path, size, make) as both:
+        both.cut()
+        both.promote()
+        both.first.kill_all()
+        both.first.start()
+        both.reconnect()
+        wait_until("the decision", lambda: fences(both.alarms) or TWO_WRITERS in both.follower.log_text())
+        assert both.source.put(b"production")
+        wait_until("the alert", both.alerts)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("make", [NodeProcess, EtcdProcess])
 @pytest.mark.parametrize("restarts", [False, True])
@@ -169,7 +201,9 @@ def test_a_drill_behind_a_cut_link_never_fences_production(tmp_path, make, resta
             both.first.wait_healthy()
         both.reconnect()
         both.follower.wait_for(TWO_WRITERS)
-        assert ("one at a time" if restarts else "since before the promotion") in both.follower.log_text()
+        assert (
+            "had stopped before the promotion" if restarts else "since before the promotion"
+        ) in both.follower.log_text()
         wait_until("the alert", both.alerts)
 
         both.follower.kill()

@@ -1,5 +1,6 @@
 """The evidence that a source was down."""
 
+import math
 import time
 from dataclasses import replace
 from pathlib import Path
@@ -16,36 +17,39 @@ from raftkv_node.remote.client import Remote, RemoteError, Unreachable
 from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
 
-PROMOTED_SECONDS_AGO = 3600
-LATE = MAX_RETURN_SECONDS + 1
+PROMOTED_AT, NOW = 1000, 5000
+DOWN, UNKNOWN = PROMOTED_AT - 1, math.inf
+RECENTLY, EARLY = NOW - 5, NOW - MAX_RETURN_SECONDS - 1
 
 
 @pytest.mark.parametrize(
-    ("members", "doubt"),
+    ("members", "doubt", "is_final"),
     [
-        ([(1, 5, True, 1), (2, 5, False, 1), (3, 4, False, 1)], ""),
-        ([(1, 900, True, 1), (2, 5, False, 1)], ""),
-        ([(1, 5, True, 1), (2, 5, False, 1), (3, 4000, False, 1)], "since before the promotion"),
-        ([(1, 60, True, 2), (2, 40, False, 1), (3, 20, False, 1)], "one at a time"),
-        ([(1, 60, True, 1), (2, 59.5, False, 2), (3, 20, False, 1)], "one at a time"),
-        ([(1, LATE, True, 1), (2, LATE, False, 1), (3, 5, False, 1)], "without being reachable"),
-        ([(1, 60, False, 1), (2, 40, False, 1)], "do not report"),
-        ([(1, 5, True, 1), (1, 5, True, 1), (9, 5, False, 1)], "do not report"),
-        ([], "do not report"),
+        ([(1, RECENTLY, DOWN), (2, RECENTLY, DOWN), (3, RECENTLY, DOWN)], "", True),
+        ([(1, EARLY, DOWN), (2, RECENTLY, DOWN)], "", True),
+        ([(1, RECENTLY, DOWN), (2, RECENTLY, DOWN), (3, RECENTLY, UNKNOWN)], "", True),
+        ([(1, RECENTLY, DOWN), (2, RECENTLY, DOWN), (3, 500, 400)], "since before the promotion", True),
+        ([(1, RECENTLY, RECENTLY), (2, RECENTLY, RECENTLY), (3, RECENTLY, RECENTLY)], "had stopped", True),
+        ([(1, RECENTLY, DOWN), (2, RECENTLY, PROMOTED_AT + 1), (3, RECENTLY, PROMOTED_AT + 1)], "had stopped", True),
+        ([(1, RECENTLY, UNKNOWN), (2, RECENTLY, UNKNOWN)], "had stopped", True),
+        ([(1, EARLY, DOWN), (2, EARLY, DOWN), (3, RECENTLY, DOWN)], "without being reachable", True),
+        ([(1, RECENTLY, DOWN), (2, RECENTLY, RECENTLY)], "had stopped", False),
+        ([(1, RECENTLY, DOWN), (1, RECENTLY, DOWN), (9, RECENTLY, DOWN)], "had stopped", False),
+        ([], "had stopped", False),
     ],
 )
-def test_only_a_recent_start_of_a_whole_majority_proves_an_outage(members, doubt):
-    found = doubt_outage([Process(*member) for member in members], {1, 2, 3}, PROMOTED_SECONDS_AGO)
-    assert found is None if not doubt else doubt in found.text and found.is_final == (doubt != "do not report")
+def test_only_a_majority_that_was_down_from_the_promotion_until_recently_proves_an_outage(members, doubt, is_final):
+    found = doubt_outage([Process(*member) for member in members], {1, 2, 3}, PROMOTED_AT, NOW)
+    assert found is None if not doubt else doubt in found.text and found.is_final == is_final
 
 
 @pytest.mark.slow
-def test_a_member_with_tls_reports_its_uptime_and_a_wrong_ca_does_not_make_it_lost(tmp_path):
-    began = time.monotonic()
+def test_a_member_with_tls_reports_its_start_and_a_wrong_ca_does_not_make_it_lost(tmp_path):
+    began = time.time()
     with secure_cluster(tmp_path, 1) as source:
         process = read_process(source.urls[0], source.access)
-        assert (process.is_leader, process.leaders_seen) == (True, 1)
-        assert -1 < process.uptime_seconds < time.monotonic() - began + 1
+        assert began - 1 < process.started_at < time.time() + 1
+        assert process.previous_stopped_by == UNKNOWN
 
         distrusting = replace(source.access, cacert=Path(CertificateAuthority(tmp_path, "other").file))
         assert read_process(source.urls[0], distrusting) is None

@@ -12,6 +12,7 @@ from raftkv_node.adr.errors import EXIT_NEWER, EXIT_PROVEN_LOST, LogError, LogFa
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft.errors import ConfigurationTooNew, LostLogError
 from raftkv_node.server.datadir import damage
+from raftkv_node.server.datadir.last_alive import LastAlive
 from raftkv_node.server.integrity.deletions.deleted_files import DeletedFiles
 from raftkv_node.server.integrity.divergence.disputes import DataRejected
 from raftkv_node.server.lifecycle.exits import EXIT_FAILED, exit_after, exit_now, newer_configuration, record_loss
@@ -45,8 +46,10 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         HugePages(logger, node.metrics).start()
     try:
         with logger.muting_background_on_failure(), _saving_files_on_failure(node, logger):
-            readiness = Readiness(node, logger, monotonic())
+            readiness, last_alive = Readiness(node, logger, monotonic()), LastAlive(node.config.data_dir)
             while not node.stopping:
+                if not last_alive.is_started and node.member is not None:
+                    node.metrics.previous_stop_unix_seconds = last_alive.start()
                 node.turn()
                 now = monotonic()
                 if not readiness.is_announced:

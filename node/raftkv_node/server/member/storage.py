@@ -20,7 +20,7 @@ from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.raft.raft import Raft
 from raftkv_node.server.consensus.memory_alarm import MIN_INDEX_SHARE
 from raftkv_node.server.consensus.replica import Replica
-from raftkv_node.server.datadir import etcd_guard, newer_data
+from raftkv_node.server.datadir import etcd_guard, last_alive, newer_data
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.datadir.wal_dir import configured_entries
@@ -295,7 +295,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
         identity_files=configured_entries(config)
         | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY, BALLAST_FILE}
-        | {etcd_guard.FILE_NAME, etcd_guard.SEEN_FILE_NAME},
+        | {etcd_guard.FILE_NAME, etcd_guard.SEEN_FILE_NAME, last_alive.FILE_NAME},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),

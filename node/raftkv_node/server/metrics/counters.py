@@ -168,6 +168,7 @@ class Metrics:
         self.password_queue_calls = 0
         self.health_success = 0
         self.health_failures = 0
+        self.previous_stop_unix_seconds = 0.0
         self.huge_page_bytes = 0
         self.collapse_seconds = 0.0
         """Time that a background thread has spent on collapsing memory into huge pages."""

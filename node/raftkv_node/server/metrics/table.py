@@ -394,6 +394,11 @@ SECTIONS: Final[dict[str, tuple[Definition, ...]]] = {
             "raftkv_turn_duration_seconds", "Duration of one iteration of the event loop, without its waiting time."
         ),
         _gauge(
+            "raftkv_previous_process_stop_time_seconds",
+            "Unix time by which this member's previous process had stopped or crashed. It is up to 20 seconds late, "
+            "and 0 if unknown.",
+        ),
+        _gauge(
             "raftkv_huge_page_bytes",
             "Memory [in huge pages](../internals/performance.md) at the last check. 0 if huge pages are unavailable "
             "or set to `never`.",

@@ -170,6 +170,7 @@ def _event_loop(metrics: Metrics) -> Values:
         "raftkv_throttle_delayed_requests_total": dict(metrics.delayed_requests.items()),
         "raftkv_throttle_rejected_requests_total": dict(metrics.rejected_requests.items()),
         "raftkv_throttle_waiting_requests": {(queue,): length for queue, length in metrics.waiting_requests.items()},
+        "raftkv_previous_process_stop_time_seconds": metrics.previous_stop_unix_seconds,
         "raftkv_huge_page_bytes": metrics.huge_page_bytes,
         "raftkv_huge_page_collapse_seconds_total": metrics.collapse_seconds,
         "raftkv_certificate_expiration_timestamp_seconds": dict(metrics.certificates.items()),
