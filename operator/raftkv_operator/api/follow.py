@@ -5,7 +5,10 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
-from typing import Any, Self
+from typing import Any, Final, Self
+
+FOLLOWED_ORIGIN: Final = "a running cluster"
+"""The ``ClusterIdentity.origin`` of a replica cluster. It remains after the request is removed from the spec."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ TWO_WRITERS: Final = "both accept writes"
 """The part of the status message that marks a promoted cluster whose source has no fence."""
 SOURCE_IS_RUNNING: Final = "the source is still running"
 """The part of the exit message with which `raftkv follow` refuses a promotion."""
+_POD_REPORTS: Final = ". The follower pod reports: "
 _CLOSE_HINT: Final = "When the source is permanently stopped, set spec.bootstrap.follow.sourceIsClosed to true"
 _PROMOTE_HINT: Final = (
     "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
@@ -115,6 +116,13 @@ class Following:
     follower: FollowerView | None = None
     problem: str = ""
     """The error that prevents replication, from the members or from the API server. Empty if there is none."""
+    reported_refusal: str = ""
+    """The refusal of a promotion that the status reports."""
+
+    @property
+    def recorded_refusal(self) -> str:
+        """Why the promotion is no longer attempted. The status keeps it while hibernation has deleted the follower."""
+        return self.follower.plan.refusal if self.follower is not None else self.reported_refusal
 
     @property
     def in_progress(self) -> bool:
@@ -187,7 +195,7 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
     pod_error = found.follower.pod_error if found.follower is not None else ""
     silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
     if follow is not None and state.is_promoting:
-        return _promoting(found.follower, source, pod_error)
+        return _promoting(found, source, pod_error)
     source_error = _source_error(state)
     match state.phase:
         case FollowPhase.NONE if follow is not None and follow.promote:
@@ -203,7 +211,7 @@ def _stage_of_phase(follow: Follow | None, found: Following, state: FollowState)
                 text += ". The promotion waits for the complete snapshot"
             return Stage("Loading", _with_pod_error(text, pod_error if silent else ""))
         case FollowPhase.FOLLOWING if follow is not None and follow.promote:
-            return _promoting(found.follower, source, pod_error)
+            return _promoting(found, source, pod_error)
         case FollowPhase.FOLLOWING:
             return _following(follow, found, pod_error, source_error, silent)
         case FollowPhase.TAKING_OVER:
@@ -229,7 +237,7 @@ def _lost_source(follow: Follow, state: FollowState) -> str:
             f"snapshot save source.db --stop-writes --endpoints={','.join(follow.endpoints)}"
         )
     if state.source_state is SourceState.LOST:
-        return "If the source was down, it is fenced when it returns"
+        return "If the source returns, it is fenced or reported as a second writer"
     return "The source has returned and is fenced"
 
 
@@ -275,14 +283,15 @@ def _missed_writes(state: FollowState) -> str:
     return text
 
 
-def _promoting(follower: FollowerView | None, source: str, pod_error: str) -> Stage:
-    if follower is not None and follower.plan.refusal:
+def _promoting(found: Following, source: str, pod_error: str) -> Stage:
+    follower = found.follower
+    if found.recorded_refusal:
         text = (
             f"the promotion was refused, and this cluster still follows {source}. To lose no write, replace promote "
             "with cutover in spec.bootstrap.follow. For a drill, set sourceIsClosed to true, which leaves the source "
             "alone. If the source has failed since, set promote to false and then to true"
         )
-        return Stage("PromotionFailed", _with_pod_error(text, follower.plan.refusal))
+        return Stage("PromotionFailed", _with_pod_error(text, found.recorded_refusal))
     if follower is not None and follower.plan.promote and follower.failures >= MAX_CUTOVER_ATTEMPTS:
         return Stage(
             "PromotionFailed",
@@ -325,7 +334,14 @@ def _following(follow: Follow | None, found: Following, pod_error: str, source_e
 
 
 def _with_pod_error(text: str, pod_error: str) -> str:
-    return f"{text}. The follower pod reports: {pod_error}" if pod_error else text
+    return f"{text}{_POD_REPORTS}{pod_error}" if pod_error else text
+
+
+def reported_refusal(status: ClusterStatus) -> str:
+    """Returns the follower's message if the status reports a promotion as refused beside a running source."""
+    follow = status.get("follow") or {}
+    message = follow.get("message", "").partition(_POD_REPORTS)[2]
+    return message if follow.get("phase") == "PromotionFailed" and SOURCE_IS_RUNNING in message else ""
 
 
 def done(status: ClusterStatus) -> bool:

@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from raftkv_operator.api.earlier_data import ANNOTATION_EARLIER_DATA, REASON, EarlierData, confirmation, is_afresh
+from raftkv_operator.api.earlier_data import (
+    ANNOTATION_EARLIER_DATA,
+    REASON,
+    EarlierData,
+    confirmation,
+    is_afresh,
+    started_empty,
+)
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.cluster_view import ClusterView
@@ -14,7 +21,9 @@ def unconfirmed(view: ClusterView) -> Stall | None:
     observed, identity = view.observed, view.cluster_identity
     annotations = observed.resource.annotations
     found = EarlierData.parse(annotations.get(ANNOTATION_EARLIER_DATA, ""))
-    if found is None or found.cluster_id != hex_id(identity.cluster_id) or is_afresh(view.spec, identity, annotations):
+    if found is None or found.cluster_id != hex_id(identity.cluster_id):
+        return None
+    if not started_empty(view.spec, identity) or is_afresh(view.spec, identity, annotations):
         return None
     return Stall(
         REASON, found.problem(observed.namespace, observed.name), found.remedy(observed.namespace, observed.name)

@@ -14,6 +14,7 @@ from collections.abc import Collection
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import ADOPT, MAX_REQUESTS, NEW, adopt_key, restore_key
+from raftkv_operator.api.follow import FOLLOWED_ORIGIN
 from raftkv_operator.api.remedy import Remedy, patch_spec
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.decide.actions.objects import RecordBootstrapRequests
@@ -60,7 +61,7 @@ def _carried_out(view: ClusterView) -> list[str]:
     """Returns the requests that created this cluster. The spec alone is no evidence, because it can be edited later."""
     spec, cluster_identity = view.spec, view.cluster_identity
     keys = [adopt_key(cluster_identity.cluster_id)] if spec.adopt == cluster_identity.cluster_id else []
-    if cluster_identity.origin:
+    if cluster_identity.origin not in ("", FOLLOWED_ORIGIN):
         from_bootstrap = not cluster_identity.abandoned or (
             spec.restore is not None and spec.restore.title == cluster_identity.origin
         )

@@ -9,11 +9,12 @@ After a promotion, it stays until the user declares the source closed, so that i
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
-from raftkv_operator.api.follow import FollowerPlan
+from raftkv_operator.api.follow import FOLLOWED_ORIGIN, FollowerPlan
 from raftkv_operator.api.remedy import Remedy
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.observe.replication import (
@@ -65,6 +66,16 @@ _TAKEOVER_RETRIES: Final = {
 }
 
 
+def record_origin(view: ClusterView) -> Action | None:
+    """Records that the cluster has a source's data, so that it never counts as having started empty."""
+    identity, following = view.cluster_identity, view.observed.following
+    has_copied_data = following is not None and following.state is not None and not following.is_in(FollowPhase.NONE)
+    if not has_copied_data or identity.phase != "Opened" or identity.origin or identity.abandoned:
+        return None
+    message = f"this cluster gets its data from {FOLLOWED_ORIGIN}"
+    return WriteIdentity("NoteOrigin", replace(identity, origin=FOLLOWED_ORIGIN), message)
+
+
 def follower(view: ClusterView) -> Iterator[RuleResult]:
     """Creates, updates or deletes the follower's Deployment, and reports the replication stage as a wait or a stall."""
     following = view.observed.following
@@ -114,7 +125,7 @@ def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
         # A manifest that still has promote must not copy a live source and then accept writes beside it.
         return None
     if follow.promote and not takes_over:
-        if not follow.source_is_closed and (refusal := _refusal(deployment)):
+        if not follow.source_is_closed and (refusal := _refusal(following)):
             return FollowerPlan(members=_members(view, present), refusal=refusal)
         # Only the running pod has the rest of a snapshot that is being loaded, so it finishes that first.
         return FollowerPlan(members=_members(view, present), promote=state.phase is FollowPhase.FOLLOWING)
@@ -131,15 +142,15 @@ def _cutover_failure(deployment: FollowerView | None) -> str:
     return deployment.plan.failed
 
 
-def _refusal(deployment: FollowerView | None) -> str:
+def _refusal(following: Following) -> str:
     """Returns the message with which a promotion was refused beside a running source, or an empty string.
 
     Such a promotion is not retried. It would succeed during the source's next outage, and then fence the source.
     """
-    if deployment is None:
-        return ""
-    is_refused = deployment.plan.promote and SOURCE_IS_RUNNING in deployment.last_failure
-    return deployment.last_failure if is_refused else deployment.plan.refusal
+    deployment = following.follower
+    if deployment is not None and deployment.plan.promote and SOURCE_IS_RUNNING in deployment.last_failure:
+        return deployment.last_failure
+    return following.recorded_refusal
 
 
 def _members(view: ClusterView, present: FollowerPlan | None) -> tuple[int, ...]:

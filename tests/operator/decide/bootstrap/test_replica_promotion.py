@@ -13,7 +13,10 @@ from raftkv_node.follow.parsers import parser
 from raftkv_node.pb.admin_pb2 import FollowState as FollowStateMessage
 from raftkv_node.remote.client import RemoteError
 from raftkv_node.store.apply.replica_cluster import PROMOTION_MARK
+from raftkv_operator.api.earlier_data import ANNOTATION_EARLIER_DATA, EarlierData
 from raftkv_operator.api.follow import Follow, FollowerPlan
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.backups.objects import Cluster
 from raftkv_operator.clients.members import MemberClient
 from raftkv_operator.decide.bootstrap import replica_cluster
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
@@ -100,6 +103,39 @@ def test_a_refused_promotion_is_not_retried_during_a_later_outage_of_the_source(
         world.apply(replica(**follow))
         run(world, passes=3)
     assert (run(world, passes=27), world.status["follow"].get("source")) == (phase, source)
+
+
+@pytest.mark.parametrize("restarts_operator", [False, True])
+def test_a_refused_promotion_is_not_retried_if_the_cluster_wakes_before_its_source(world, restarts_operator):
+    world.move.source_serves = True
+    world.apply(replica(promote=True))
+    assert run(world, passes=4) == "PromotionFailed"
+    loop = world.operator()
+    for replicas in (0, 1):
+        world.apply(replica(promote=True) | {"replicas": replicas})
+        for _ in range(15):
+            world.step(world.operator() if restarts_operator else loop)
+        assert (world.get(DEPLOYMENTS, "demo-follow") is not None) == bool(replicas)
+        world.move.source_serves = False
+    assert run(world, passes=3) == "PromotionFailed" and not world.move.is_marked
+    for follow in ({}, {"promote": True}):
+        world.apply(replica(**follow))
+        run(world, passes=3)
+    assert run(world, passes=27) == "Done"
+
+
+def test_a_moved_cluster_is_not_offered_the_backups_of_its_source_after_the_request_is_removed(world):
+    world.apply(replica(cutover=True, sourceIsClosed=True))
+    assert run(world, passes=30) == "Done"
+    world.apply(sample(1))
+    world.settle()
+    assert not world.status.get("follow") and not Cluster.read(world.cluster).may_be_empty_by_mistake
+    # A schedule may have searched before the cluster began to follow.
+    found = EarlierData(world.status["clusterID"], BackupLocation.parse({"volume": {"claimName": "b"}}), "yesterday")
+    world.cluster["metadata"]["annotations"] = {ANNOTATION_EARLIER_DATA: found.encode()}
+    world.touch(world.cluster)
+    world.settle()
+    assert world.condition("Stalled")["status"] == "False"
 
 
 @pytest.mark.parametrize("ending", [replica(promote=True, sourceIsClosed=True), sample(1)])
