@@ -43,17 +43,20 @@ class LastAlive:
         return min(stopped_by, time.time())
 
     def _run(self) -> None:
+        while True:
+            time.sleep(INTERVAL_SECONDS)
+            try:
+                self._refresh()
+            except OSError:
+                self._discard()
+
+    def _refresh(self) -> None:
+        fd = os.open(self._path, os.O_RDONLY)  # The file is not created, because a wiped directory must stay empty.
         try:
-            while True:
-                time.sleep(INTERVAL_SECONDS)
-                fd = os.open(self._path, os.O_RDONLY)  # A wiped data directory must stay empty.
-                try:
-                    os.utime(fd)
-                    os.fsync(fd)
-                finally:
-                    os.close(fd)
-        except OSError:
-            self._discard()
+            os.utime(fd)
+            os.fsync(fd)
+        finally:
+            os.close(fd)
 
     def _discard(self) -> None:
         """Deletes the file, because an outdated record would suggest an outage."""

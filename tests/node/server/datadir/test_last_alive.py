@@ -13,8 +13,7 @@ from tests.support.polling import wait_until
 @pytest.fixture
 def path(tmp_path, monkeypatch):
     monkeypatch.setattr(last_alive, "INTERVAL_SECONDS", 0.01)
-    yield tmp_path / FILE_NAME
-    (tmp_path / FILE_NAME).unlink(missing_ok=True)  # That stops the thread.
+    return tmp_path / FILE_NAME
 
 
 def test_the_first_process_reports_no_earlier_stop_and_an_immediate_restart_no_outage(path):
