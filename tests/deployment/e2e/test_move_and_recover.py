@@ -6,8 +6,6 @@ The manual's steps are the only commands, apart from the disasters.
 from __future__ import annotations
 
 import re
-import subprocess
-import time
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -17,14 +15,11 @@ import pytest
 import yaml
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.cluster.shell import Workstation
+from tests.deployment.e2e.disaster_site import DisasterSite, bucket_and_namespace
 from tests.deployment.e2e.host_control import own_namespace
 from tests.deployment.e2e.kube import START_SECONDS, Kubectl, cluster, service_address, wait_until
 from tests.deployment.e2e.secure_clients import client_of
 from tests.support import procedures
-from tests.support.backup.keys import new_key
-from tests.support.backup.s3_server import KEY, SECRET, s3_server, use_test_credentials
-from tests.support.server.processes import RAFTKV
 from tests.support.writer import Writer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -62,76 +57,32 @@ class Application:
         assert not expected.items() - {(kv.key.decode(), kv.mod_revision) for kv in stored}
 
 
-class Journey:
-    """A workstation with two namespaces, which the manual calls shop and store, and a bucket."""
+class Journey(DisasterSite):
+    """The namespace that the manual calls store, and the old one that it calls shop."""
 
     def __init__(self, old: Kubectl, new: Kubectl, directory: Path, endpoint: str) -> None:
-        self.old, self.new, self._directory, self._endpoint = old, new, directory, endpoint
-        self._workstation = Workstation(new, directory)
-        self._values = {
-            "shop": old.namespace,
-            "store": new.namespace,
-            "=KEY_ID": f"={KEY}",
-            "=SECRET_KEY": f"={SECRET}",
-        }
-        (directory / "keys.txt").write_text(new_key())
+        super().__init__(new, directory, endpoint)
+        self.old, self.new = old, new
 
     def fill(self, text: str) -> str:
-        filled = re.sub(r"\bshop\b|\bstore\b|=KEY_ID\b|=SECRET_KEY\b", lambda found: self._values[found[0]], text)
-        return filled.replace("https://s3.example.com", self._endpoint)
+        namespaces = {"shop": self.old.namespace, "store": self.new.namespace}
+        return super().fill(re.sub(r"\b(shop|store)\b", lambda found: namespaces[found[0]], text))
 
-    def run(self, *commands: str) -> str:
-        output = ""
-        for command in map(self.fill, commands):
-            print(time.strftime("%H:%M:%S"), command, flush=True)
-            output += self._workstation.run(command)
-        return output
-
-    def save(self, name: str, text: str) -> None:
-        (self._directory / name).write_text(self.fill(text))
-
-    def apply_recovery_manifest(self, name: str = "demo", bootstrap: dict | None = None) -> None:
+    def apply_recovery_manifest(self, name: str = "demo", **changed_spec: object) -> None:
         """Follows the steps that create, protect or recover a cluster in the new namespace."""
-        (manifest,) = procedures.PREPARE_FOR_DISASTER.steps()
-        resource, schedule = yaml.safe_load_all(manifest)
-        resource["metadata"]["name"] = schedule["spec"]["cluster"] = name
-        resource["spec"]["bootstrap"] = bootstrap or resource["spec"]["bootstrap"]
-        self.save("demo.yaml", yaml.safe_dump_all([resource, schedule]))
+        self.save_recovery_manifest(name, **changed_spec)
         *steps, _ = procedures.RECOVER_FROM_BUCKET.steps()
         self.run(*(step.replace("rkv/demo", f"rkv/{name}") for step in steps))
-
-    def lose_namespace(self, revision: int) -> None:
-        """Deletes the new namespace once the archive has this revision, and creates it again."""
-        archive = f"archive-{cluster(self.new)['status']['clusterID']}"
-        listing = [RAFTKV, "snapshot", "list", f"s3://backups/prod/demo?endpoint={self._endpoint}"]
-
-        def is_archived() -> bool:
-            rows = map(
-                str.split, subprocess.run(listing, text=True, capture_output=True, check=False).stdout.splitlines()
-            )
-            return any(row[:1] == [archive] and int(row[2]) >= revision for row in rows)
-
-        wait_until("the revision in the archive", is_archived, START_SECONDS)
-        self.new.run("label", "--overwrite", "namespace", self.new.namespace, "raftkv.dev/deletion-protection=disabled")
-        self.new.run("delete", "namespace", self.new.namespace, f"--timeout={START_SECONDS:.0f}s")
-        self.new.run("create", "namespace", self.new.namespace)
 
 
 @pytest.fixture
 def journey(own_processes: Kubectl, tmp_path: Path) -> Iterator[Journey]:
-    """The S3 server is on loopback, so pods must be local processes."""
-    with (
-        s3_server(tmp_path / "s3") as server,
-        use_test_credentials(tmp_path),
-        own_namespace(own_processes.kubeconfig) as old,
-        own_namespace(own_processes.kubeconfig) as new,
-    ):
-        server.bucket("backups")
+    with bucket_and_namespace(own_processes, tmp_path) as (new, endpoint), own_namespace(new.kubeconfig) as old:
         resource = yaml.safe_load(procedures.COPY_TO_NAMESPACE.steps()[1])
         del resource["spec"]["bootstrap"]
         old.apply(resource)
         old.run("wait", "--for=condition=Ready", "rkv/demo", f"--timeout={START_SECONDS:.0f}s")
-        yield Journey(old, new, tmp_path, server.endpoint)
+        yield Journey(old, new, tmp_path, endpoint)
 
 
 def _move(journey: Journey, application: Application) -> None:
@@ -175,7 +126,7 @@ def test_no_revision_repeats_and_the_move_loses_no_write(journey: Journey) -> No
         recovered = len(application.revisions())
         archived |= dict(list(application.wait_for_writes().items())[recovered:])
         journey.lose_namespace(max(archived.values()))
-        journey.apply_recovery_manifest("orders", other_name["spec"]["bootstrap"])
+        journey.apply_recovery_manifest("orders", bootstrap=other_name["spec"]["bootstrap"])
         application.switch(journey.new, "orders")
         application.check_stored(archived)
         application.wait_for_writes()
