@@ -7,7 +7,6 @@ import subprocess
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
-from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
 from typing import Final
@@ -94,7 +93,7 @@ def _measure(panels: Panels, member: NodeProcess, causes: set[str], *flags: str)
     report = json.loads(subprocess.run([*command, *flags], stdout=subprocess.PIPE, check=True, timeout=120).stdout)
     (puts,) = report["operations"].values()
     time.sleep(_IDLE_SECONDS)
-    panels = replace(panels, rate_seconds=int(time.time() - began), end=time.time())
+    panels = panels.since(began)
     median, p99 = (puts["percentiles_seconds"][percent] for percent in ("50", "99"))
     shown, stages = panels.graph("Commit latency"), panels.graph("Commit latency by stage, p50")
     writes = (panels.stat("Writes")[0] or 0) * panels.rate_seconds
@@ -106,7 +105,7 @@ def _measure(panels: Panels, member: NodeProcess, causes: set[str], *flags: str)
     counted = member.metric("adr_log_commit_duration_seconds_count") - commits
     logins = flags.count(_AS_ROOT)  # A login is a write too.
     assert counted == puts["count"] + logins, f"{counted} commits. {summary}"
-    assert abs(writes / puts["count"] - 1) < 0.2, summary  # Prometheus extrapolates to the ends of the period.
+    assert abs(writes / puts["count"] - 1) < 0.01, summary
     assert _near(shown["p50"], median) and _near(shown["p99"], p99), summary
     assert panels.stat("Commit p99") == (shown["p99"], "red" if shown["p99"] >= 0.1 else "green")
     assert max(stages, key=stages.__getitem__) in causes, summary

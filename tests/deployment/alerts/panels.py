@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from tests.deployment.e2e.scraping import DASHBOARDS, series_name, substitute_variables
@@ -13,6 +13,8 @@ from tests.support.prometheus import Prometheus
 
 _RANGE_SECONDS: Final = 1800
 """The dashboards' default time range."""
+_RESOLUTION_SECONDS: Final = 0.001
+"""The resolution of timestamps. A window excludes a sample at its exact start."""
 REACTION_SECONDS: Final = 60.0
 Stat = tuple[float | None, str]
 """A stat panel's number, if it shows one, and its color."""
@@ -26,9 +28,21 @@ class Panels:
     prometheus: Prometheus
     namespace: str
     cluster: str
-    rate_seconds: int = 60
+    rate_seconds: float = 60
     end: float | None = None
     """The end of the time range. Defaults to the time of each query."""
+
+    def since(self, unix_seconds: float) -> Panels:
+        """Returns the panels for the period from the leader's last scrape before that time until its newest one.
+
+        `rate` extrapolates from the first and last sample to the ends of its window, as if the load had continued
+        there. In any other window of a few seconds, a burst between idle periods would appear up to 25% larger.
+        """
+        selector = f'etcd_server_is_leader{{namespace="{self.namespace}", cluster="{self.cluster}"}}'
+        members = self.prometheus.series(f"{selector}[{_RANGE_SECONDS}s]")
+        (samples,) = (member["values"] for member in members if member["values"][-1][1] == "1")
+        first, last = max(at for at, _ in samples if at <= unix_seconds), samples[-1][0]
+        return replace(self, rate_seconds=last - first + _RESOLUTION_SECONDS, end=last)
 
     @staticmethod
     def _panel(title: str) -> dict[str, Any]:
@@ -37,7 +51,8 @@ class Panels:
         return next(panel for panel in panels if panel["title"] == title.removeprefix("Fleet: ") and "targets" in panel)
 
     def _series(self, title: str, range_seconds: int) -> dict[str, list[float]]:
-        variables = {"namespace": self.namespace, "cluster": self.cluster, "__rate_interval": f"{self.rate_seconds}s"}
+        rate_interval = f"{round(1000 * self.rate_seconds)}ms"
+        variables = {"namespace": self.namespace, "cluster": self.cluster, "__rate_interval": rate_interval}
         end = self.end or time.time()
         return {
             series_name(target["legendFormat"], series["metric"]): [float(value) for _, value in series["values"]]

@@ -15,7 +15,7 @@ from typing import Any
 import grpc
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-from tests.deployment.alerts.harness import Stage, listen
+from tests.deployment.alerts.harness import WAIT_SECONDS, Stage, listen
 from tests.support.engine.certificates import CertificateAuthority
 from tests.support.server import memory_loads
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
@@ -320,6 +320,11 @@ def drilled(stage: Stage) -> None:
                 moved.rename(scratch)
 
 
+def _follow_command(source: NodeProcess, replica: NodeProcess) -> list[str]:
+    urls = [f"--source=http://{source.endpoint}", f"--endpoints=http://{replica.endpoint}"]
+    return ["follow", *urls, f"--buffer={replica.folder / 'follow'}"]
+
+
 def followed(stage: Stage) -> None:
     """The source of a replica cluster goes down, and later `raftkv follow` exits."""
     address = listen()
@@ -330,8 +335,7 @@ def followed(stage: Stage) -> None:
         stage.scraped(address, job="raftkv-backup", cluster="follower"),
     ):
         (first,), (second,) = source.members, follower.members
-        command = ["follow", "--source", f"http://{first.endpoint}", "--endpoints", f"http://{second.endpoint}"]
-        command += ["--buffer", str(stage.folder / "buffer"), "--listen", address]
+        command = [*_follow_command(first, second), f"--listen={address}"]
         level = 'raftkv_follow_lag_seconds{cluster="follower"} < 5 and raftkv_follow_revision > 1'
         with running(stage.folder, *command):
             stage.wait_for(level)
@@ -343,6 +347,39 @@ def followed(stage: Stage) -> None:
             pass
         with ExitStack() as again, stage.expect_resolved("RaftKVFollowerSilent", job="follower"):
             again.enter_context(running(stage.folder, *command))
+
+
+def cut_over(stage: Stage) -> None:
+    """A replica cluster takes over in a cutover, and its source is then stopped."""
+    with members(stage, "moved", 1) as source, members(stage, "successor", 1) as successor:
+        (first,), (second,) = source.members, successor.members
+        cutover = [RAFTKV, *_follow_command(first, second), "--cutover", "--source-is-closed"]
+        with stage.expect_firing("a cutover fences its source", "RaftKVMoved", job="moved"):
+            subprocess.run(cutover, check=True, capture_output=True, timeout=WAIT_SECONDS)
+        assert stage.prometheus is not None
+        assert not stage.prometheus.series('ALERTS{alertname="RaftKVCorruptAlarm", job="moved"}')
+        with stage.expect_resolved("RaftKVMoved", job="moved"):
+            first.stop()
+
+
+def two_writers(stage: Stage) -> None:
+    """A replica cluster is promoted beside its running source, which is then fenced as the runbook advises."""
+    labels, address = {"cluster": "promoted"}, listen()
+    with (
+        members(stage, "production", 1) as source,
+        members(stage, "promoted", 1) as replica,
+        writing(source.members[0].endpoint),
+        running(stage.folder, *_follow_command(source.members[0], replica.members[0]), f"--listen={address}"),
+        stage.scraped(address, job="raftkv-backup", **labels),
+    ):
+        (first,), (second,) = source.members, replica.members
+        promote = [RAFTKV, "follow", "--promote", f"--endpoints=http://{second.endpoint}"]
+        fence = [RAFTKV, "snapshot", "save", first.folder / "last.db", "--stop-writes", f"--endpoints={first.endpoint}"]
+        stage.wait_for('raftkv_follow_revision{cluster="promoted"} > 1')
+        with stage.expect_firing("a promotion beside a running source", "RaftKVTwoWriters", **labels):
+            subprocess.run(promote, check=True, capture_output=True, timeout=WAIT_SECONDS)
+        with stage.expect_resolved("RaftKVTwoWriters", **labels):
+            subprocess.run(fence, check=True, capture_output=True, timeout=WAIT_SECONDS)
 
 
 STANDALONE_SCENARIOS = (
@@ -362,4 +399,6 @@ STANDALONE_SCENARIOS = (
     archived,
     drilled,
     followed,
+    cut_over,
+    two_writers,
 )
