@@ -19,6 +19,8 @@ from raftkv_node.store.lease.missing import (
     MissingLeases,
     regrant_warnings,
 )
+from raftkv_node.store.mvcc.quotas import decode_quotas
+from raftkv_node.util.key_text import key_text
 
 SNAPSHOT: Final = "raftkv-follow-snapshot.db"
 """Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
@@ -52,9 +54,19 @@ def load_snapshot(snapshot: SnapshotFile, target: Target, progress: Progress, bu
         compact_revision=max(0, snapshot.compact_revision),
         accounts=accounts_of(snapshot),
     )
+    _report_quotas(snapshot, progress)
     snapshot.path.unlink()
     progress.log(f"the snapshot is loaded, and the cluster serves reads at revision {snapshot.revision}")
     return leases
+
+
+def _report_quotas(snapshot: SnapshotFile, progress: Progress) -> None:
+    """Names the source's quotas. A copy would become outdated, because no watch reports their changes."""
+    if prefixes := [f'"{key_text(quota.prefix)}"' for quota in decode_quotas(snapshot.quotas())]:
+        progress.log(
+            f"WARNING: the source's quotas are not replicated. Set those of {', '.join(prefixes)} in this cluster, "
+            "with raftkv quota set or spec.quotas"
+        )
 
 
 def finish_loading(target: Target, progress: Progress, buffer: Path) -> None:

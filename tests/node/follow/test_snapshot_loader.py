@@ -4,6 +4,7 @@ The older snapshot has the keys `deleted` and `kept`. In the newer one, the dele
 """
 
 from contextlib import closing
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -70,11 +71,19 @@ def connect(driver):
 def load(snapshot, target, buffer):
     file = Mock(wraps=snapshot, path=Mock(), revision=snapshot.revision, compact_revision=snapshot.compact_revision)
     file.records = lambda: iter(snapshot.records())
-    load_snapshot(file, target, Mock(), buffer)
+    lines = []
+    load_snapshot(file, target, Mock(log=lines.append), buffer)
+    return "\n".join(lines)
 
 
 def keys(driver):
     return [item.key for item in driver.range(b"\0", b"\0").kvs]
+
+
+def test_the_prefixes_of_the_quotas_that_are_not_replicated_are_named(driver, tmp_path):
+    assert "quota" not in load(OLDER, connect(driver), tmp_path)
+    quotas = admin_pb2.StoredQuotas(quotas=[{"prefix": b"/a/", "max_keys": 1}]).SerializeToString()
+    assert 'Set those of "/a/"' in load(replace(NEWER, stored_quotas=quotas), connect(driver), tmp_path)
 
 
 def test_a_step_whose_response_was_lost_counts_as_applied(driver, tmp_path):
