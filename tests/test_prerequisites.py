@@ -122,6 +122,7 @@ def test_an_earlier_download_does_not_hide_a_usable_rust(replace_binary, tmp_pat
         ("Dockerfile", "RUST_IMAGE=rust:1.{}-"),
         ("setup.py", "CARGO_AT_LEAST = (1, {})"),
         ("tests/faults/fuzz/engine/Cargo.toml", 'rust-version = "1.{}"'),
+        ("tests/interop/applications/etcd_client/Cargo.toml", 'rust-version = "1.{}"'),
         ("tests/interop/conformance/tonic/Cargo.toml", 'rust-version = "1.{}"'),
         ("tests/support/slowfs/Cargo.toml", 'rust-version = "1.{}"'),
         ("docs/build.md", "| cargo and rustc | 1.{} or later"),

@@ -45,12 +45,16 @@ class SecureMember(NodeProcess):
 class DefaultCluster:
     """The members, their Service, and the directory `secret` with the files of the Secret of `app`."""
 
-    def __init__(self, store: Cluster, service: Service, secret: Path) -> None:
+    def __init__(self, store: Cluster, service: Service, secret: Path, *, has_login: bool) -> None:
         self.store, self.service, self.secret = store, service, secret
         self.ca_file = secret / "ca.crt"
         host, port = service.endpoint.split(":")
         uri = f"https://{service.endpoint}"
         write_binding(secret, uri=uri, host=host, port=port, username="app", password=secrets.token_hex())
+        if has_login:
+            self._enable_auth()
+
+    def _enable_auth(self) -> None:
         with self._connect() as anonymous:
             users.add_user(anonymous, "app", (users.READWRITE, b"\0", b"\0"), password=self.read("password"))
             users.add_user(anonymous, "root")
@@ -119,7 +123,8 @@ class DefaultCluster:
 
 
 @contextmanager
-def default_cluster(directory: Path, *flags: str) -> Iterator[DefaultCluster]:
+def default_cluster(directory: Path, *flags: str, has_login: bool = True) -> Iterator[DefaultCluster]:
+    """Runs the cluster. Without `has_login`, it allows anonymous clients, as with ``auth.enabled: false``."""
     CertificateAuthority(directory).pair("server")
     (key := directory / "token.key").write_text(secrets.token_hex())
     tokens = f"--auth-token=jwt,sign-method=HS256,priv-key={key},ttl=password"
@@ -127,4 +132,4 @@ def default_cluster(directory: Path, *flags: str) -> Iterator[DefaultCluster]:
         cluster(directory, 3, "adr", (tokens, *flags), SecureMember) as store,
         closing(Service(store.leader().endpoint)) as service,
     ):
-        yield DefaultCluster(store, service, directory)
+        yield DefaultCluster(store, service, directory, has_login=has_login)

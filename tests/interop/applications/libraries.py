@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 from tests.interop.applications.applications import Check, running
@@ -42,6 +42,11 @@ def script(name: str, python: Path, directory: Path, cluster: DefaultCluster) ->
     example = [python_example("docs/connect.md", "etcd3gw.client(")] if name == "etcd3gw" else []
     with probe(python, PROBES / f"use_{name}.py", cluster.secret, *example) as check:
         yield check
+
+
+def binary(path: Path, directory: Path, cluster: DefaultCluster) -> AbstractContextManager[Check]:
+    """Runs a compiled probe."""
+    return probe(path, cluster.secret)
 
 
 @contextmanager

@@ -86,7 +86,10 @@ class Database:
         settings.write_text(json.dumps(self._configuration(), indent=2))
         if self.user:
             shutil.chown(self.folder, self.user)
-        patroni = (python_of("patroni"), "-m", "patroni")
+        # The cache may be in root's home directory, which PostgreSQL's user cannot enter.
+        if not (environment := self.folder / "environment").exists():
+            shutil.copytree(python_of("patroni").parents[1], environment, symlinks=True)
+        patroni = (environment / "bin" / "python", "-m", "patroni")
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
                 [*patroni, settings],

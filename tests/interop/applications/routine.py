@@ -4,7 +4,8 @@
 
 All of them share one cluster, and keep their default settings. Each must keep working while every member is killed,
 through a rolling restart, and after an idle period that outlasts etcd's tokens. The CA and the password then change,
-and each must behave as the table of clients in docs/reference/compatibility.md states.
+and each must behave as the table of clients in docs/reference/compatibility.md states. Programs that cannot log
+in run afterwards, on a cluster that allows anonymous clients.
 """
 
 from __future__ import annotations
@@ -23,7 +24,15 @@ from typing import Any, NamedTuple, Self
 from tests.interop.applications import applications, libraries
 from tests.interop.applications.applications import Check
 from tests.interop.applications.default_cluster import DefaultCluster, default_cluster
-from tests.interop.applications.suites import AETCD, ETCD3, ETCD3GW, Suite, python_of
+from tests.interop.applications.suites import (
+    AETCD,
+    ETCD3,
+    ETCD3GW,
+    Suite,
+    build_etcd_client_probe,
+    make_environment,
+    python_of,
+)
 from tests.support.polling import TIMEOUT_SECONDS, wait_until
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import NodeProcess
@@ -45,6 +54,7 @@ class Program(NamedTuple):
     """Whether it keeps working after a rotation of the CA, without a restart."""
     flags: tuple[str, ...] = ()
     """Flags that it requires on the members."""
+    has_login: bool = True
 
 
 def _python(suite: Suite) -> Path:
@@ -55,8 +65,15 @@ def _python(suite: Suite) -> Path:
 PROGRAMS = {
     "etcdctl": Program(etcd_programs, libraries.etcdctl),
     "python-etcd3": Program(partial(_python, ETCD3), partial(libraries.script, "etcd3")),
+    "etcd-client": Program(build_etcd_client_probe, libraries.binary),
     "aetcd": Program(partial(_python, AETCD), partial(libraries.script, "aetcd"), True, ("--client-tls=both",)),
     "etcd3gw": Program(partial(_python, ETCD3GW), partial(libraries.script, "etcd3gw"), follows_ca=True),
+    "tooz": Program(
+        partial(make_environment, "tooz-9.2.0", "tooz[etcd3gw]==9.2.0"),
+        partial(libraries.script, "tooz"),
+        follows_ca=True,
+        has_login=False,
+    ),
     "coredns": Program(partial(installed, "coredns=1.8.4"), applications.coredns),
     "traefik": Program(partial(installed, "traefik=3.7.1"), applications.traefik),
     "seaweedfs": Program(partial(installed, "seaweedfs=4.18"), applications.seaweedfs),
@@ -133,18 +150,27 @@ def restart_and_idle(cluster: DefaultCluster, fleet: Fleet, idle_seconds: float)
     fleet.check(f"{idle_seconds:g} idle seconds")
 
 
-def main(directory: Path, names: list[str]) -> None:
+def run_together(directory: Path, names: list[str], *, has_login: bool) -> None:
     flags = [flag for name in names for flag in PROGRAMS[name].flags]
-    with default_cluster(directory, *flags) as cluster, Fleet(directory, cluster, names) as fleet:
+    with default_cluster(directory, *flags, has_login=has_login) as cluster, Fleet(directory, cluster, names) as fleet:
         fleet.restart(names)
         fleet.check("the start")
         for member in cluster.outages(NodeProcess.kill):
             fleet.check(f"{member} is killed")
-        restart_and_idle(cluster, fleet, IDLE_SECONDS)
+        restart_and_idle(cluster, fleet, IDLE_SECONDS if has_login else 0)
         cluster.rotate_ca()
         fleet.check_change("a new CA", {name for name in names if PROGRAMS[name].follows_ca})
-        cluster.change_password()
-        fleet.check_change("a new password", set())
+        if has_login:
+            cluster.change_password()
+            fleet.check_change("a new password", set())
+
+
+def main(directory: Path, names: list[str]) -> None:
+    for has_login, title in ((True, "default"), (False, "anonymous")):
+        if group := [name for name in names if PROGRAMS[name].has_login == has_login]:
+            print(f"  {title} cluster: {', '.join(group)}", flush=True)
+            (directory / title).mkdir()
+            run_together(directory / title, group, has_login=has_login)
 
 
 if __name__ == "__main__":

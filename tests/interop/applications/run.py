@@ -157,7 +157,7 @@ def main() -> int:
         print("| suite | tests | passed on etcd | passed on RaftKV |\n| --- | --- | --- | --- |", flush=True)
     wrong = [line for suite in suites for line in compare_results(suite)]
     if programs := [name for name in chosen if name in PROGRAMS]:
-        wrong += run_scenario(f"{', '.join(programs)} on a default cluster", "routine", ",".join(programs))
+        wrong += run_scenario("Clients and applications through routine events", "routine", ",".join(programs))
     if WATCH in chosen:
         wrong += run_scenario(WATCH, "concurrent_watch")
     if PATRONI in chosen:

@@ -89,17 +89,28 @@ class Crate(Suite):
         _run(*self._cargo(), "--no-run", folder=self.folder)
 
     def _cargo(self) -> tuple[str, ...]:
-        """Returns the `cargo test` command. The build requires protoc, for which Python's grpc_tools is used."""
-        protoc = CACHE / "protoc"
-        protoc.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m grpc_tools.protoc "$@"\n')
-        protoc.chmod(0o755)
-        tests = [word for test in self.tests for word in ("--test", test)]
-        places = (f"PROTOC={protoc}", f"CARGO_TARGET_DIR={CACHE / 'target'}")
-        return ("env", *places, "cargo", "test", "--quiet", "--locked", *tests)
+        """Returns the `cargo test` command."""
+        return _cargo("test", *(word for test in self.tests for word in ("--test", test)))
 
     def command(self, results: Path) -> list[str]:
         run = shlex.join(self._cargo()).replace("--quiet", "--offline --no-fail-fast")
         return ["sh", "-c", f"{run} -- --test-threads=1 2>&1 | tee {shlex.quote(str(results))}"]
+
+
+def _cargo(command: str, *arguments: str) -> tuple[str, ...]:
+    """Returns a cargo command that builds in the cache. etcd-client requires protoc, which grpc_tools provides."""
+    CACHE.mkdir(parents=True, exist_ok=True)
+    protoc = CACHE / "protoc"
+    protoc.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m grpc_tools.protoc "$@"\n')
+    protoc.chmod(0o755)
+    variables = (f"PROTOC={protoc}", f"CARGO_TARGET_DIR={CACHE / 'target'}", "CARGO_PROFILE_DEV_DEBUG=false")
+    return ("env", *variables, "cargo", command, "--quiet", "--locked", *arguments)
+
+
+def build_etcd_client_probe() -> Path:
+    """Builds the crate in ``etcd_client``, and returns its binary."""
+    _run(*_cargo("build"), folder=Path(__file__).with_name("etcd_client"))
+    return CACHE / "target" / "debug" / "raftkv-etcd-client-probe"
 
 
 def python_of(name: str) -> Path:
@@ -107,14 +118,15 @@ def python_of(name: str) -> Path:
     return CACHE / "environments" / name / "bin" / "python"
 
 
-def make_environment(name: str, *packages: str) -> None:
-    """Creates a virtual environment with these packages, unless it is cached."""
+def make_environment(name: str, *packages: str) -> Path:
+    """Creates a virtual environment with these packages, unless it is cached. Returns its interpreter."""
     python = python_of(name)
     done = python.parents[1] / _DONE
     if not done.exists():
         _run(sys.executable, "-m", "venv", "--clear", python.parents[1])
         _run(python, "-m", "pip", "--disable-pip-version-check", "install", "--quiet", *packages)
         done.touch()
+    return python
 
 
 def _run(*command: str | Path, folder: Path = CACHE) -> str:
