@@ -28,7 +28,7 @@ class Elections(Membership):
         self._expire_reads()
         if self._election_elapsed >= self._election_timeout:
             self.served_index = 0  # A member that never campaigns keeps the ID of a silent leader.
-            self.commits_stalled = False
+            self.commits_stalled = self.quorum_paused = False
             if self._may_campaign():
                 self._election_elapsed = 0
                 self._start_campaign()

@@ -122,7 +122,8 @@ class Message(Value):
     - `sequence`: the number of a read round, a forwarded read, a forwarded proposal or a snapshot transfer.
     - `reason`: a `ProposalReason`. In a heartbeat response, the sum of 1 if the sender's storage is stalled, 2 if
       its volume is full, 4 if it cannot append and 8 if its memory is full. The previous release ignores an unknown
-      bit, but would reject a new flag. In a heartbeat, 1 if the leader has set `commits_stalled`.
+      bit, but would reject a new flag. In a heartbeat, 1 if the leader has set `commits_stalled`, plus 2 for
+      `quorum_paused`.
     - `data`: a forwarded proposal, or a chunk of a snapshot.
     - `context`: defined by the caller. It identifies a rejected proposal, or the position of a snapshot chunk.
     """

@@ -225,7 +225,7 @@ class Replication(Core):
                     commit=commit,
                     match=progress.match,
                     sequence=self._reads.sequence,
-                    reason=_STALLED if self.commits_stalled else 0,
+                    reason=(_STALLED if self.commits_stalled else 0) | (_VOLUME_FULL if self.quorum_paused else 0),
                 )
             )
 
@@ -435,6 +435,7 @@ class Replication(Core):
             self._advance_commit(message.commit)
         self.served_index = message.index
         self.commits_stalled = bool(message.reason & _STALLED)
+        self.quorum_paused = bool(message.reason & _VOLUME_FULL)
         kind, stalled = MessageType.HEARTBEAT_RESPONSE, self.storage_stalled
         reason = (_STALLED if stalled else 0) | (_VOLUME_FULL if self.volume_full else 0)
         reason |= (_CANNOT_APPEND if self.cannot_append else 0) | (_MEMORY_FULL if self.memory_full else 0)

@@ -295,6 +295,23 @@ def test_d26_logins_do_not_use_the_space_that_is_reserved_for_a_compaction(tmp_p
         users.Client(root.member, token).kv.Compact(rpc_pb2.CompactionRequest(revision=revision))
 
 
+@pytest.mark.parametrize("role", ["leader", pytest.param("follower", marks=pytest.mark.long)])
+def test_d26_logins_on_a_member_with_space_do_not_use_the_reserve_of_a_paused_majority(
+    tmp_path: Path, role: str
+) -> None:
+    with on_volumes(tmp_path, [VOLUME_BYTES] * 3, "disk") as (cluster, members):
+        leader = cluster.leader()
+        with_space = next(member for member in members if (member is leader) == (role == "leader"))
+        root = users.enable(with_space)
+        revision = root.kv.Put(rpc_pb2.PutRequest(key=b"k")).header.revision
+        for paused in sorted(members, key=lambda member: member is leader):  # A full leader would otherwise hand over.
+            if paused is not with_space:
+                starve(paused)
+        for _ in range(400):
+            token = root.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="pw")).token
+        users.Client(with_space, token).kv.Compact(rpc_pb2.CompactionRequest(revision=revision))
+
+
 @pytest.mark.long
 def test_d26_a_range_deletion_without_space_for_its_tombstones_is_rejected_but_smaller_ranges_succeed(
     tmp_path: Path,
