@@ -25,6 +25,13 @@ def parser() -> argparse.ArgumentParser:
         flags.add_credentials(command, prefix, cluster)
     flags.add_admin_token(command)
     command.add_argument(
+        "--password-only",
+        action="append",
+        default=[],
+        metavar="USER",
+        help="a user whom no client certificate identifies in the replica cluster; can be repeated",
+    )
+    command.add_argument(
         "--buffer",
         type=Path,
         metavar="DIR",

@@ -459,7 +459,7 @@ class RetireResponse(_message.Message):
     def __init__(self) -> None: ...
 
 class FollowStep(_message.Message):
-    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls", "first_missed_revision", "last_missed_revision", "former_source", "source_problem")
+    __slots__ = ("source_cluster_id", "phase", "after", "ids", "records", "revision", "compact_revision", "gone", "leases", "ended_leases", "accounts", "source_revision", "claims", "claim", "confirms_ttls", "first_missed_revision", "last_missed_revision", "former_source", "source_problem", "password_only_users")
     SOURCE_CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     PHASE_FIELD_NUMBER: _ClassVar[int]
     AFTER_FIELD_NUMBER: _ClassVar[int]
@@ -479,6 +479,7 @@ class FollowStep(_message.Message):
     LAST_MISSED_REVISION_FIELD_NUMBER: _ClassVar[int]
     FORMER_SOURCE_FIELD_NUMBER: _ClassVar[int]
     SOURCE_PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    PASSWORD_ONLY_USERS_FIELD_NUMBER: _ClassVar[int]
     source_cluster_id: int
     phase: FollowPhase
     after: bytes
@@ -498,7 +499,8 @@ class FollowStep(_message.Message):
     last_missed_revision: int
     former_source: FormerSource
     source_problem: SourceProblem
-    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ..., former_source: _Optional[_Union[FormerSource, _Mapping]] = ..., source_problem: _Optional[_Union[SourceProblem, _Mapping]] = ...) -> None: ...
+    password_only_users: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, source_cluster_id: _Optional[int] = ..., phase: _Optional[_Union[FollowPhase, str]] = ..., after: _Optional[bytes] = ..., ids: _Optional[bytes] = ..., records: _Optional[_Iterable[bytes]] = ..., revision: _Optional[int] = ..., compact_revision: _Optional[int] = ..., gone: _Optional[_Iterable[bytes]] = ..., leases: _Optional[_Iterable[_Union[FollowedLease, _Mapping]]] = ..., ended_leases: _Optional[_Iterable[int]] = ..., accounts: _Optional[_Union[FollowedAccounts, _Mapping]] = ..., source_revision: _Optional[int] = ..., claims: _Optional[bool] = ..., claim: _Optional[int] = ..., confirms_ttls: _Optional[bool] = ..., first_missed_revision: _Optional[int] = ..., last_missed_revision: _Optional[int] = ..., former_source: _Optional[_Union[FormerSource, _Mapping]] = ..., source_problem: _Optional[_Union[SourceProblem, _Mapping]] = ..., password_only_users: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class FormerSource(_message.Message):
     __slots__ = ("state", "promoted_unix_milliseconds", "revision", "accepts_writes", "auth_revision", "auth_enabled", "missed_users")

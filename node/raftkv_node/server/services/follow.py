@@ -8,19 +8,24 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from itertools import accumulate
 from typing import Final
 
-from raftkv_node.pb import admin_pb2
+from google.protobuf.message import DecodeError
+
+from raftkv_node.pb import admin_pb2, auth_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.server.runtime.faults import guarded
+from raftkv_node.server.services.password_only import PASSWORD_ONLY_LEVEL
 from raftkv_node.store import commands
 from raftkv_node.store.apply.replica_cluster import (
     record_digests,
     unconfirmed_leases,
 )
+from raftkv_node.store.auth.state import USER_TAG
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
@@ -38,8 +43,20 @@ def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: fl
         step.confirms_ttls = True
         if member.feature_level < FORMER_SOURCE_LEVEL:
             step.ClearField("former_source")
+        if member.feature_level < PASSWORD_ONLY_LEVEL:
+            _clear_password_only(step)
         if member.writes.accept(commands.FOLLOW, [call.call_id], [step.SerializeToString()], now):
             call.error(TOO_MANY_REQUESTS)
+
+
+def _clear_password_only(step: admin_pb2.FollowStep) -> None:
+    """Removes `password_only` from a step (L5). A member of 0.9.0 would drop it when the user changes, and diverge."""
+    step.ClearField("password_only_users")
+    for record in step.accounts.records:
+        with suppress(DecodeError):  # A malformed step is rejected when it is applied.
+            if record.key.startswith(USER_TAG) and (user := auth_pb2.User.FromString(record.value)).password_only:
+                user.password_only = False
+                record.value = user.SerializeToString(deterministic=True)
 
 
 def list_keys(member: Member, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:

@@ -153,9 +153,7 @@ def _set_password_only(
     if user is None:
         return USER_NOT_FOUND
     if user.password_only != request.password_only:
-        updated = _updated_user(user, user.roles, user.password)
-        updated.password_only = request.password_only
-        accounts.put_user(updated, chunk)
+        accounts.set_password_only(request.user, request.password_only, chunk)
         accounts.bump(chunk)
     return None
 

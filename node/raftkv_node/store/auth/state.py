@@ -73,6 +73,14 @@ class AuthState:
         self._set_user(user.name.decode(), user)
         _persist(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
 
+    def set_password_only(self, name: str, password_only: bool, chunk: Chunk) -> None:
+        """Changes an existing user. Streams notice that even without `bump`, which a replica cluster omits."""
+        user = auth_pb2.User()
+        user.CopyFrom(self.users[name])
+        user.password_only = password_only
+        self.put_user(user, chunk)
+        self.epoch = object()
+
     def delete_user(self, name: str, chunk: Chunk) -> None:
         """Deletes an existing user."""
         self._set_user(name, None)

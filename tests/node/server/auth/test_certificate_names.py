@@ -5,9 +5,10 @@ from __future__ import annotations
 import http.client
 import json
 import ssl
+import subprocess
 from base64 import b64encode
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,8 +18,8 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, auth_pb2, rpc_pb2, rpc_pb2
 
 from tests.support.engine.certificates import CertificateAuthority, Pair
 from tests.support.polling import wait_until
-from tests.support.server.processes import NodeProcess, free_ports
-from tests.support.server.users import SECONDS, refusal
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster, free_ports
+from tests.support.server.users import READ, SECONDS, add_user, enable, refusal
 
 DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
 NO_USER = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
@@ -191,3 +192,29 @@ def test_a_certificate_and_its_streams_outlast_a_new_password_but_not_password_o
     for unknown in ("nobody", "x" * 100_000):
         assert refusal(set_password_only, root, True, unknown)[1] == "etcdserver: user name not found"
     secured.call(root, "Auth", "UserDelete", rpc_pb2.AuthUserDeleteRequest(name="bob"))
+
+
+@pytest.mark.slow
+def test_a_replica_cluster_ignores_the_certificate_of_a_user_that_its_follower_names(tmp_path: Path) -> None:
+    replica, read = Secured(tmp_path), rpc_pb2.RangeRequest(key=b"a")
+    root, ann = map(replica.authority.pair, ("root", "ann"))
+    (password := tmp_path / "password").write_text("pw")
+    with cluster(tmp_path / "source", 1, "disk") as source, ExitStack() as stack:
+        add_user(enable(source.members[0]), "ann", (READ, b"a", b""))
+        replica.member.start()
+        stack.callback(replica.member.kill)
+        endpoint = f"https://localhost:{replica.member.client_port}"
+        command = [RAFTKV, "follow", f"--source={source.members[0].endpoint}", f"--endpoints={endpoint}"]
+        command += [f"--cacert={replica.authority.file}", f"--cert={ann.cert}", f"--key={ann.key}"]
+        command += [
+            f"--{side}{flag}" for side in ("source-", "") for flag in ("user=root", f"password-file={password}")
+        ]
+        follower = stack.enter_context(subprocess.Popen([*command, f"--buffer={tmp_path}/b", "--password-only=root"]))
+        stack.callback(follower.kill)
+
+        def has_users() -> bool:
+            return refusal(replica.call, ann, "KV", "Range", rpc_pb2.RangeRequest(key=b"b")) == DENIED
+
+        wait_until("the source's users", has_users, retry_on=(AssertionError,))
+        assert refusal(replica.call, root, "KV", "Range", read) == NO_USER
+        assert replica.call(ann, "KV", "Range", read).header.revision

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from raftkv_node.follow.parsers import parser
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_operator.api.follow import Follow, FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Names
@@ -253,6 +254,24 @@ def test_exactly_one_cutover_completes_after_random_edits_and_faults(operations:
     assert world.get(DEPLOYMENTS, "demo-follow") is None
 
 
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({}, ["root", "app"]),
+        ({"auth": {"users": [{"name": "a", "clientCertificate": True}, {"name": "b"}]}}, ["root", "b"]),
+        ({"auth": {"rootClientCertificate": True}}, []),
+        ({"auth": {"managed": False}}, []),
+        ({"tls": {}}, []),
+        ({"version": "0.9.0"}, []),
+    ],
+)
+def test_the_follower_names_the_users_whom_no_certificate_may_identify(fields: Any, expected: list[str]) -> None:
+    spec = ClusterSpec.parse({"replicas": 1, "tls": {"clientCertAuth": True}, **fields})
+    body = follower(spec, Follow((SOURCE,)), Owner(Names("shop", "demo"), "uid", 1), FollowerPlan(), by_tls=True)
+    (container,) = body["spec"]["template"]["spec"]["containers"]
+    assert parser().parse_args(container["args"][1:]).password_only == expected
+
+
 def test_the_replication_pod_has_source_and_replica_credentials_but_no_service_account_token() -> None:
     wish = Follow(("https://a:2379", "https://b:2379"), "ca", "client", "user", 50, cutover=True, source_is_closed=True)
     owner = Owner(Names("shop", "demo"), "uid", 1)
@@ -264,8 +283,6 @@ def test_the_replication_pod_has_source_and_replica_credentials_but_no_service_a
     assert {"--cutover", "--source-is-closed", "--rate=50", "--source=https://a:2379,https://b:2379"} <= set(words)
     hosts = [f"https://demo-{number}-0.demo-peers.shop.svc:2379" for number in (1, 3)]
     assert f"--endpoints={','.join(hosts)}" in words
-    from raftkv_node.follow.parsers import parser
-
     known = parser().parse_args(words[1:])
     mounted = {one["mountPath"] for one in container["volumeMounts"]}
     files = (known.source_cacert, known.source_cert, known.source_key, known.cacert, known.cert, known.key)
