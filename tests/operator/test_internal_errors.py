@@ -74,6 +74,6 @@ def test_a_fixed_release_reaches_members_that_all_exit_on_the_same_entry() -> No
         world.objects.pop((PODS.plural, f"{claim['metadata']['name'].removeprefix('data-')}-0"))
     run(world, 20)
     assert "log entry 9" in str(world.status)
-    edit(world, version="0.9.1")
+    edit(world, version="0.10.1")
     run(world, 100)
-    assert [pod["spec"]["containers"][0]["image"][-5:] for pod in world.of(PODS)] == ["0.9.1"] * 3
+    assert [pod["spec"]["containers"][0]["image"][-6:] for pod in world.of(PODS)] == ["0.10.1"] * 3

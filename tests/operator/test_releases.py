@@ -32,6 +32,6 @@ def test_changing_the_operators_hard_coded_probe_period_updates_pod_templates_wi
     assert pods(world) == before
     assert {one["spec"]["containers"][0]["readinessProbe"]["periodSeconds"] for one in templates(world)} == {3}
     assert world.condition("MembersUpdated")["status"] == "True"
-    world.apply({**sample(3), "version": "0.9.1"})
+    world.apply({**sample(3), "version": "0.10.1"})
     world.settle(loop)
     assert {pod["spec"]["containers"][0]["readinessProbe"]["periodSeconds"] for pod in world.of(PODS)} == {3}

@@ -186,7 +186,7 @@ def test_m11_a_restart_that_loses_the_quorum_is_detected(monkeypatch: pytest.Mon
     assert claim is not None
     world.refusals[claim["metadata"]["uid"]] = (137, "killed")
     world.tick()
-    world.apply({**sample(3), "version": "0.9.1"})
+    world.apply({**sample(3), "version": "0.10.1"})
     with pytest.raises(ViolationError, match="would cost the quorum"):
         world.settle()
 

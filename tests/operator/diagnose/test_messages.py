@@ -64,8 +64,8 @@ def test_an_unschedulable_member_is_reported_with_the_scheduler_message() -> Non
 def test_an_image_pull_failure_is_reported_with_the_kubelet_message() -> None:
     world = settled(3)
     loop = world.operator()
-    world.bad_versions.add("0.9.9")
-    world.apply({**sample(3), "version": "0.9.9"})
+    world.bad_versions.add("0.10.9")
+    world.apply({**sample(3), "version": "0.10.9"})
     _steps(world, loop, 60)
     assert world.status["phase"] == "Updating"
     _assert_reported(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)

@@ -117,7 +117,7 @@ class ClusterHistory:
         self.world.apply({**self.world.cluster["spec"], "deletionProtection": bool(enabled)})
 
     def _edit(self, patch: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "version": f"0.9.{patch}"})
+        self.world.apply({**self.world.cluster["spec"], "version": f"0.10.{patch + 1}"})
 
     def _roll_back(self, _: int) -> None:
         """Rolls back to release 0.1.0, which the operator must never start."""

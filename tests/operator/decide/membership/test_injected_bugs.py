@@ -63,7 +63,7 @@ def disk_being_deleted(replicas: int) -> World:
     world = settled(replicas)
     for claim in world.of(CLAIMS):
         world.end_claim(claim)
-    world.apply({**sample(replicas), "version": "0.9.1"})
+    world.apply({**sample(replicas), "version": "0.10.1"})
     return world
 
 

@@ -82,11 +82,11 @@ def test_j1_a_member_with_a_local_disk_on_a_drained_host_is_not_replaced(medium:
 def test_j1_an_image_pull_failure_causes_no_replacement() -> None:
     world = settled(3)
     loop, before = world.operator(), disk_uuids(world)
-    world.bad_versions.add("0.9.9")
-    world.apply({**sample(3), "version": "0.9.9"})
+    world.bad_versions.add("0.10.9")
+    world.apply({**sample(3), "version": "0.10.9"})
     run_for(world, loop, HOUR)
     assert numbers(world) == [1, 2, 3]
-    world.apply({**sample(3), "version": "0.9.2"})
+    world.apply({**sample(3), "version": "0.10.2"})
     world.settle(loop)
     world.check_settled()
     assert disk_uuids(world) == before
@@ -102,7 +102,7 @@ def test_j1_a_member_stopped_after_a_fatal_startup_error_keeps_its_disk_when_the
     workload = world.get(STATEFUL_SETS, f"{NAME}-2")
     assert workload is not None and workload["spec"]["replicas"] == 0
     world.refusals.clear()
-    world.apply({**sample(3), "version": "0.9.1"})
+    world.apply({**sample(3), "version": "0.10.1"})
     start_slowly(world, loop)
     assert disk_uuids(world) == before
 
@@ -368,7 +368,7 @@ def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() 
     world = settled(1)
     loop = world.operator()
     delete_claim(world, 1)
-    world.apply({**sample(1), "version": "0.9.1"})
+    world.apply({**sample(1), "version": "0.10.1"})
     world.step(loop)
     world.settle(loop)
     world.check_settled()
@@ -462,7 +462,7 @@ def test_j10_a_restart_that_would_interrupt_the_quorum_is_reported_and_runs_once
     assert reasons.index("ClusterPauses") < reasons.index("MemberRestarted")
     # The annotation stays in the manifest, as under GitOps, and approves no later restart.
     world.events.clear()
-    world.apply({**world.cluster["spec"], "version": "0.9.1"})
+    world.apply({**world.cluster["spec"], "version": "0.10.1"})
     world.settle(loop)
     assert not any(event["reason"] == "ClusterPauses" for event in world.events)
 

@@ -145,7 +145,7 @@ def test_m19_no_pod_is_added_until_the_disruption_budget_is_updated() -> None:
     assert len(world.of(PODS)) == 3
 
 
-@pytest.mark.parametrize("change", [{"version": "0.9.1"}, {"replicas": 2}])
+@pytest.mark.parametrize("change", [{"version": "0.10.1"}, {"replicas": 2}])
 def test_the_pdb_falls_back_to_max_unavailable_if_an_admission_policy_denies_stateful_set_changes(change: dict) -> None:
     world = running()
     world.gatekeeper = True

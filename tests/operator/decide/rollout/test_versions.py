@@ -52,7 +52,7 @@ def current_cluster() -> tuple[World, ClusterLoop]:
 
 def test_an_upgrade_reports_its_progress_and_replaces_no_member() -> None:
     world, loop = current_cluster()
-    assert (level(world), world.status["featureLevel"], world.status["oldestVersion"]) == (4, 4, "0.5.0")
+    assert (level(world), world.status["featureLevel"], world.status["oldestVersion"]) == (5, 5, "0.10.0")
     world.apply(FUTURE)
     told = set()
     while world.condition("Ready")["status"] != "True" or not told:
@@ -76,7 +76,7 @@ def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     final = world.condition("UpgradeFinal")
     assert (final["status"], final["reason"]) == ("False", "Waiting")
     assert re.search(f": {NAME}-[123] has words", final["message"]), "the leader's message has a name instead of an ID"
-    assert world.status["oldestVersion"] == "0.5.0"
+    assert world.status["oldestVersion"] == "0.10.0"
     world.apply(CURRENT)
     world.settle(loop)
     assert set(pods(world).values()) == {"0.10.0"}
@@ -86,7 +86,7 @@ def test_an_upgrade_can_be_rolled_back_until_it_is_finalized() -> None:
     world.now += timedelta(hours=25)
     world.settle(loop)
     run_passes(world, loop, 5)
-    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (5, "2.0.0")
+    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (6, "2.0.0")
     assert world.condition("UpgradeFinal")["status"] == "True"
     assert events(world, "UpgradeFinal") == [
         "UpgradeFinal: The upgrade is finalized. The cluster requires at least version 2.0.0"
@@ -113,7 +113,7 @@ def test_a_rollback_is_not_reported_as_a_finalized_upgrade() -> None:
         world.apply(spec)
         world.settle(loop)
     assert world.condition("UpgradeFinal")["message"] == (
-        "No upgrade is waiting to be finalized. The cluster requires at least version 0.9.0"
+        "No upgrade is waiting to be finalized. The cluster requires at least version 0.10.0"
     )
     assert events(world, "UpgradeFinal") == []
 
@@ -140,7 +140,7 @@ def test_an_upgrade_is_not_finalized_if_finalize_after_is_set_to_never() -> None
     world.settle(loop)
     world.now += timedelta(days=365)
     world.settle(loop)
-    assert (level(world), world.condition("UpgradeFinal")["reason"]) == (4, "Held")
+    assert (level(world), world.condition("UpgradeFinal")["reason"]) == (5, "Held")
 
 
 @pytest.mark.parametrize(
@@ -154,7 +154,7 @@ def test_the_upgrade_finalization_delay_is_parsed_into_seconds(upgrade: Object, 
 # --- too far back ---
 
 
-def assert_refused(world: World, oldest: str = "0.9.0") -> None:
+def assert_refused(world: World, oldest: str = "0.10.0") -> None:
     stalled = world.condition("Stalled")
     assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
     assert f"this cluster requires {oldest} or later" in stalled["message"]
@@ -164,9 +164,9 @@ def assert_refused(world: World, oldest: str = "0.9.0") -> None:
 
 def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling() -> None:
     world = settled(3)
-    assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
+    assert (level(world), world.status["oldestVersion"]) == (5, "0.10.0")
     loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
-    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.7.9"})
+    world.apply({**sample(3), **STATED_DEFAULTS, "version": "0.9.0"})
     run_passes(world, loop)
     assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
     assert_refused(world)
@@ -178,6 +178,16 @@ def test_a_too_old_version_is_rejected_without_changing_pods_or_blocking_scaling
     world.apply({**sample(5), "version": "0.10.0"})
     world.settle(loop)
     world.check_settled()
+
+
+def test_a_version_before_the_previous_release_is_rejected_although_it_supports_the_feature_level() -> None:
+    world = World({**sample(1), "version": "0.9.0"})
+    loop = world.settle()
+    assert (level(world), world.status["oldestVersion"]) == (4, "0.5.0")
+    world.apply({**sample(1), **STATED_DEFAULTS, "version": "0.7.9"})
+    run_passes(world, loop)
+    assert set(pods(world).values()) == {"0.9.0"}
+    assert_refused(world, "0.9.0")
 
 
 def test_a_too_old_version_set_during_hibernation_is_rejected() -> None:
@@ -223,7 +233,7 @@ def test_a_pre_release_version_is_rejected_only_if_older_than_the_running_versio
     spec = {**sample(3), "version": "2.0.0-ours.1"}
     world = World(spec)
     loop = world.settle()
-    assert level(world) == 5
+    assert level(world) == 6
     assert world.condition("MembersUpdated")["status"] == "True"
     world.apply({**spec, "version": "2.0.0-ours.2"})
     world.settle(loop)

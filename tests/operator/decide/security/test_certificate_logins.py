@@ -6,7 +6,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from raftkv_node.releases import FIRST_RELEASE
 from raftkv_operator.certificates import pem
 from raftkv_operator.observe.interfaces import PODS, MemberError
 
@@ -20,13 +19,6 @@ from tests.support.operator.world import World, sample
 SHOP = {"name": "shop", "roles": ["root"]}
 CHECKED = {"clientCertAuth": True}
 COMPANY = {**CHECKED, "issuerRef": {"name": "demo-ca"}}
-
-
-@pytest.fixture(autouse=True)
-def _real_feature_levels(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By default, the model gives level 5 only to a future release, so that other tests can return to 0.9.0."""
-    for module in ("world", "fakes"):
-        monkeypatch.setattr(f"tests.support.operator.{module}.FIRST_OF_LEVEL", tuple(FIRST_RELEASE.values()))
 
 
 def running(**fields: Any) -> World:
