@@ -355,7 +355,7 @@ def cut_over(stage: Stage) -> None:
         (first,), (second,) = source.members, successor.members
         cutover = [RAFTKV, *_follow_command(first, second), "--cutover", "--source-is-closed"]
         with stage.expect_firing("a cutover fences its source", "RaftKVMoved", job="moved"):
-            subprocess.run(cutover, check=True, capture_output=True, timeout=WAIT_SECONDS)
+            subprocess.run(cutover, check=True, stdout=subprocess.DEVNULL, timeout=WAIT_SECONDS)
         assert stage.prometheus is not None
         assert not stage.prometheus.series('ALERTS{alertname="RaftKVCorruptAlarm", job="moved"}')
         with stage.expect_resolved("RaftKVMoved", job="moved"):
@@ -377,9 +377,9 @@ def two_writers(stage: Stage) -> None:
         fence = [RAFTKV, "snapshot", "save", first.folder / "last.db", "--stop-writes", f"--endpoints={first.endpoint}"]
         stage.wait_for('raftkv_follow_revision{cluster="promoted"} > 1')
         with stage.expect_firing("a promotion beside a running source", "RaftKVTwoWriters", **labels):
-            subprocess.run(promote, check=True, capture_output=True, timeout=WAIT_SECONDS)
+            subprocess.run(promote, check=True, stdout=subprocess.DEVNULL, timeout=WAIT_SECONDS)
         with stage.expect_resolved("RaftKVTwoWriters", **labels):
-            subprocess.run(fence, check=True, capture_output=True, timeout=WAIT_SECONDS)
+            subprocess.run(fence, check=True, stdout=subprocess.DEVNULL, timeout=WAIT_SECONDS)
 
 
 STANDALONE_SCENARIOS = (

@@ -69,15 +69,19 @@ def driver(tmp_path):
         yield driver
 
 
-@pytest.fixture
-def follower(driver):
-    """The `Target` of a process that has replicated two keys, and knows of later revisions."""
+def replicate_two_keys(driver, source_revision):
     target = Target(Replica(driver))
     target.source = 7
     target.step(LOADING)
     target.step(LOADING, put_at(2, b"a") + put_at(3))
-    target.step(FOLLOWING, revision=REVISION, source_revision=SOURCE_REVISION)
+    target.step(FOLLOWING, revision=REVISION, source_revision=source_revision)
     return target
+
+
+@pytest.fixture
+def follower(driver):
+    """The `Target` of a process that has replicated two keys, and knows of later revisions."""
+    return replicate_two_keys(driver, SOURCE_REVISION)
 
 
 def run(driver, before=None, buffer=None):
@@ -138,6 +142,13 @@ def test_a_promotion_tolerates_a_revision_that_was_in_transit(driver, follower, 
 
     run(driver, {step: replicate})
     check_promoted(driver, (b"a", b"k", b"z") if step < 2 else (b"a", b"k"))
+
+
+@pytest.mark.parametrize("step", range(2))
+def test_a_revision_in_transit_to_a_cluster_that_had_caught_up_does_not_count_as_the_raise(driver, step):
+    follower = replicate_two_keys(driver, source_revision=REVISION)
+    run(driver, {step: lambda: follower.step(FOLLOWING, put_at(4, b"z"), revision=4)})
+    check_promoted(driver, (b"a", b"k", b"z"))
 
 
 @pytest.mark.parametrize("step", range(STEPS))
