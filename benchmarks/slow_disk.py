@@ -1,4 +1,4 @@
-"""A disk with a configurable flush delay: the chaos tests' file system, mounted over a temporary directory."""
+"""A disk with configurable delays: the chaos tests' file system, mounted over a temporary directory."""
 
 from __future__ import annotations
 
@@ -56,6 +56,13 @@ class SlowDisk:
     def flushes_take(self, milliseconds: int) -> Iterator[None]:
         """Adds a delay to each flush within the block."""
         with self._while(DiskFault(flush_ms=milliseconds)):
+            yield
+
+    @contextmanager
+    def writes_take(self, milliseconds: int, max_per_second: int | None = None) -> Iterator[None]:
+        """Adds a delay to each write within the block, and optionally caps the rate of writes."""
+        interval_us = 1_000_000 // max_per_second if max_per_second else 0
+        with self._while(DiskFault(write_ms=milliseconds, write_interval_us=interval_us)):
             yield
 
     @contextmanager

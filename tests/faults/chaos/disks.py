@@ -35,6 +35,10 @@ class DiskFault:
     """Number of flushes that fail with EIO."""
     free_bytes: int | None = None
     """Bytes that can still be written before writes fail with ENOSPC."""
+    write_ms: int = 0
+    """Latency added to each write."""
+    write_interval_us: int = 0
+    """Minimum time between the starts of two writes."""
     permits_exit: bool = False
     """Whether a member may exit with a storage error, or refuse to start."""
 
@@ -127,6 +131,8 @@ class Disk:
             f"stalled {int(any(one.stalled for one in self._active_faults))}",
             f"fail_flushes {max((one.fail_flushes for one in self._active_faults), default=0)}",
             f"room_bytes {min(rooms, default=-1)}",
+            f"write_ms {max((one.write_ms for one in self._active_faults), default=0)}",
+            f"write_interval_us {max((one.write_interval_us for one in self._active_faults), default=0)}",
         ]
         fresh = self._control.with_suffix(".new")
         fresh.write_text("\n".join(lines) + "\n")

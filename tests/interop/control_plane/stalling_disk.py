@@ -25,7 +25,8 @@ def can_stall_disks() -> bool:
 
 
 @contextmanager
-def _file_system(image: Path, size_bytes: int, mount: Path) -> Iterator[None]:
+def loop_file_system(image: Path, size_bytes: int, mount: Path) -> Iterator[None]:
+    """Creates an ext4 file system in a new sparse file, and mounts it for the duration of the block."""
     with image.open("xb") as file:
         file.truncate(size_bytes)
     mount.mkdir()
@@ -62,7 +63,7 @@ def stalling_disk(directory: Path) -> Iterator[StallingDisk]:
     """Creates both file systems as sparse files in a directory, and deletes them afterwards."""
     disk = StallingDisk(directory / "volume", directory / "backing")
     with (
-        _file_system(directory / "backing.img", 2 * _VOLUME_BYTES, disk.backing),
-        _file_system(disk.backing / "volume.img", _VOLUME_BYTES, disk.volume),
+        loop_file_system(directory / "backing.img", 2 * _VOLUME_BYTES, disk.backing),
+        loop_file_system(disk.backing / "volume.img", _VOLUME_BYTES, disk.volume),
     ):
         yield disk

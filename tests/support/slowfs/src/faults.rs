@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::{Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const LOOK: Duration = Duration::from_millis(5);
 
@@ -16,6 +16,11 @@ struct State {
     fail_flushes: u64,
     /// None: no bound.
     room: Option<u64>,
+    write_ms: u64,
+    /// Minimum time between the starts of two writes. Zero if the rate has no cap.
+    write_interval: Duration,
+    /// Earliest start of the next write.
+    next_write: Option<Instant>,
 }
 
 #[derive(Default)]
@@ -52,6 +57,14 @@ impl Faults {
             return Err(io::Error::from_raw_os_error(libc::EIO));
         }
         Ok(())
+    }
+
+    /// Schedules a write that arrives at `now`, and returns the time until it completes.
+    pub fn schedule_write(&self, now: Instant) -> Duration {
+        let mut state = self.state.lock().unwrap();
+        let start = state.next_write.map_or(now, |next| next.max(now));
+        state.next_write = (!state.write_interval.is_zero()).then(|| start + state.write_interval);
+        start - now + Duration::from_millis(state.write_ms)
     }
 
     /// Bytes that still fit, if there is a bound.
@@ -112,6 +125,8 @@ impl Faults {
                 "stalled" => state.stalled = number != 0,
                 "fail_flushes" => state.fail_flushes = number.max(0) as u64,
                 "room_bytes" => state.room = u64::try_from(number).ok(),
+                "write_ms" => state.write_ms = number.max(0) as u64,
+                "write_interval_us" => state.write_interval = Duration::from_micros(number.max(0) as u64),
                 _ => eprintln!("slowfs: {line:?} is not understood"),
             }
         }
@@ -132,6 +147,19 @@ mod tests {
         assert!(!faults.quiet());
         assert!(faults.flush().is_err());
         assert!(faults.flush().is_ok());
+    }
+
+    #[test]
+    fn writes_overlap_unless_their_rate_is_capped() {
+        let (faults, now) = (Faults::default(), Instant::now());
+        let three_writes_ms = |at| [(); 3].map(|()| faults.schedule_write(at).as_millis());
+        assert_eq!(three_writes_ms(now), [0, 0, 0]);
+        faults.take("", "write_ms 2\n");
+        assert_eq!(three_writes_ms(now), [2, 2, 2]);
+        faults.take("", "write_interval_us 5000\n");
+        assert_eq!(three_writes_ms(now), [2, 7, 12]);
+        // An idle second earns no burst.
+        assert_eq!(three_writes_ms(now + Duration::from_secs(1)), [2, 7, 12]);
     }
 
     #[test]

@@ -10,6 +10,8 @@
 //! - `stalled 1`: none returns until it is 0 again
 //! - `fail_flushes N`: the next N fail with EIO, counted from the moment the line changes
 //! - `room_bytes N`: files may grow by so many bytes more, then writes fail with ENOSPC; -1: no bound
+//! - `write_ms N`: each write takes N ms longer. Direct writes overlap, so a loop device on a file acts as a network volume
+//! - `write_interval_us N`: writes start at least N µs apart, which caps their rate
 //!
 //! A read fails with EIO if it covers a sector that starts with `BAD SECTOR` in BACKING. A write heals the sector.
 //!
@@ -26,12 +28,12 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use faults::Faults;
 use fuser::{
-    Config, Errno, FallocateFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, LockOwner,
-    MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
+    Config, Errno, FallocateFlags, FileHandle, Filesystem, FopenFlags, Generation, INodeNo, KernelConfig,
+    LockOwner, MountOption, OpenFlags, Owner, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, SecurityContext, SessionACL,
     SetAttr, TimeOrNow, WriteFlags,
 };
@@ -41,6 +43,8 @@ use rustix::fs::{self, AtFlags, Mode, OFlags, Timespec, Timestamps};
 /// So long the kernel may believe what it was told: nobody else changes the folder below.
 const TTL: Duration = Duration::from_secs(60);
 const THREADS: usize = 4;
+/// Maximum number of direct writes that the kernel sends at once. Each delayed write occupies a thread.
+const WRITES_IN_FLIGHT: u16 = 64;
 
 struct SlowFs {
     nodes: Nodes,
@@ -194,6 +198,13 @@ fn answer_entry(reply: ReplyEntry, result: io::Result<fuser::FileAttr>) {
 }
 
 impl Filesystem for SlowFs {
+    fn init(&mut self, _req: &Request, config: &mut KernelConfig) -> io::Result<()> {
+        config
+            .set_max_background(WRITES_IN_FLIGHT)
+            .expect("the limit is not zero");
+        Ok(())
+    }
+
     fn lookup(&self, _req: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         answer_entry(reply, self.nodes.look_up(parent, name));
     }
@@ -378,7 +389,16 @@ impl Filesystem for SlowFs {
         reply: ReplyWrite,
     ) {
         match self.write_at(fh, offset, data) {
-            Ok(count) => reply.written(count),
+            Ok(count) => match self.faults.schedule_write(Instant::now()) {
+                Duration::ZERO => reply.written(count),
+                delay => {
+                    let completion = Instant::now() + delay;
+                    std::thread::spawn(move || {
+                        std::thread::sleep(completion.saturating_duration_since(Instant::now()));
+                        reply.written(count);
+                    });
+                }
+            },
             Err(error) => reply.error(error.into()),
         }
     }
