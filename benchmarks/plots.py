@@ -1,6 +1,6 @@
 """Draws the README's figure: RaftKV with and without a log buffer, by flush time and through a stall.
 
-    make bench-plots                          measures (about four minutes) and draws docs/images/log-buffer.svg
+    make bench-plots                          measures, prints the rates and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
 The measuring code is that of `raftkv bench log-buffer`. The first point is the plain disk. For the others, a FUSE file
@@ -123,6 +123,19 @@ def _draw_rates(axes: Axes, lines: Lines, in_flight: int) -> None:
     axes.set_xticks(flush_ms, [f"{at:.2g}" for at in flush_ms])
 
 
+def rate_table(lines: Lines) -> str:
+    """Formats the median rates as Markdown. The ratios are those that the figure shows."""
+    flush_ms = [median(rounds) * 1e3 for rounds in _by_delay(lines["disk"], 1, "flush_seconds")]
+    labels = [f"{line['label']}, puts/s" for line in lines.values()]
+    head = ["puts in flight", "flush time, ms", *labels, "log buffer / disk mode"]
+    rows = [head, ["---:"] * len(head)]
+    for in_flight, (point, at) in product(IN_FLIGHT, enumerate(flush_ms)):
+        rates = {mode: median(_by_delay(line, in_flight)[point]) for mode, line in lines.items()}
+        cells = (f"{rate:,.0f}" for rate in rates.values())
+        rows.append([f"{in_flight:,}", f"{at:.2g}", *cells, f"{rates['buffer'] / rates['disk']:.1f}"])
+    return "\n".join(f"| {' | '.join(row)} |" for row in rows)
+
+
 def _draw_stall(axes: Axes, lines: Lines) -> None:
     for mode, line in lines.items():
         points = [(at, math.nan if ms is None else ms) for at, ms in line["stall"]]
@@ -186,6 +199,7 @@ def main() -> int:
         path = options.into / "log-buffer.json"
         path.write_text(json.dumps(document, indent=1))
         print(f"samples in {path}")
+    print(rate_table(document["lines"]))
     save(draw(document), options.images / "log-buffer.svg")
     return 0
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.figures import save
-from benchmarks.plots import draw
+from benchmarks.plots import draw, rate_table
 
 
 def _line(label: str, rate_by_delay: dict[int, float]) -> dict[str, Any]:
@@ -30,6 +30,7 @@ def test_the_figure_shows_medians_and_ratios_over_the_measured_flush_time(tmp_pa
         "twice disk mode": [[1, 4000], [5, 1000]],
     }
     assert [text.get_text() for text in hundred.texts] == ["1.5×", "6.0×"]
+    assert "| 100 | 1 | 3,000 | 2,000 | 1.5 |\n| 100 | 5 | 3,000 | 500 | 6.0 |" in rate_table(lines)
     assert math.isnan(stall.lines[0].get_ydata()[1])
     save(figure, tmp_path / "figure.svg")
     assert ">on tmpfs<" in (tmp_path / "figure.svg").read_text()
