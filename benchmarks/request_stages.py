@@ -54,7 +54,7 @@ def _wait_for_commits(cluster: Cluster, wanted: Wanted) -> None:
 
 
 @contextmanager
-def _cost(cluster: Cluster, wanted: Wanted, requests: int) -> Iterator[Figures]:
+def cost_of(cluster: Cluster, wanted: Wanted, requests: int) -> Iterator[Figures]:
     """Yields figures, to which the cost of the block's requests is added when the block exits.
 
     `ceiling` is the rate at which the busiest thread of any member would use a whole core.
@@ -95,7 +95,7 @@ class NativeLoad:
             session.load(workloads.put(), self.in_flight, self.overwrites, seed=78)
         session.target = cluster.target_of(*cluster.followers()) if self.followers_only else cluster.target()
         paced = {"rate": self.rate} if self.rate else {}
-        with _cost(cluster, wanted, wanted.calls(self.requests)) as found:
+        with cost_of(cluster, wanted, wanted.calls(self.requests)) as found:
             result = session.load(plan, self.in_flight, self.requests, seed=79, connections=self.connections, **paced)
             found |= {"rate": result.per_second, "p50": result.p50_us / 1e6}
         return found
@@ -159,7 +159,7 @@ def ordinary_mix(cluster: Cluster, wanted: Wanted) -> Figures:
     session, requests = Session(cluster, wanted), 100 * _STEADY_SECONDS
     session.fill(1_000, value_bytes=_OBJECT_BYTES)
     session.target = cluster.target()
-    with _cost(cluster, wanted, wanted.calls(requests)) as found:
+    with cost_of(cluster, wanted, wanted.calls(requests)) as found:
         session.load(plan, 12, requests, seed=80, connections=3, rate=100.0, value_bytes=_OBJECT_BYTES)
     return found
 
@@ -204,7 +204,7 @@ def replay_with_previous(cluster: Cluster, wanted: Wanted) -> Figures:
     session.load(workloads.put(), 100, _REPLAYED_EVENTS, seed=81, value_bytes=_OBJECT_BYTES)
     create = rpc_pb2.WatchCreateRequest(key=PREFIX, range_end=b"\0", start_revision=first, prev_kv=True)
     replays = max(1, int(_REPLAYS * wanted.scale))
-    with cluster.channel() as channel, _cost(cluster, wanted, replays) as found:
+    with cluster.channel() as channel, cost_of(cluster, wanted, replays) as found:
         watch = rpc_pb2_grpc.WatchStub(channel).Watch
         for _ in range(replays):
             responses = watch(iter([rpc_pb2.WatchRequest(create_request=create)]), timeout=_TIMEOUT_SECONDS)
@@ -273,6 +273,19 @@ def new_watch(cluster: Cluster, wanted: Wanted) -> Figures:
     return {"p50": statistics.median(seconds)}
 
 
+def _check_progress(output: str) -> None:
+    """Raises unless the last progress bar of etcd's tool is full. Its watch loads count the received events there.
+
+    `benchmark watch` ends without an error as soon as the server cancels one watch.
+    """
+    bars = re.findall(r"(\d+) / (\d+) \[", output)
+    if not bars:
+        raise RuntimeError(f"the benchmark tool reported no progress: {output[-300:]}")
+    done, total = map(int, bars[-1])
+    if done < total:
+        raise RuntimeError(f"the benchmark tool ended after {done} of {total} requests or events")
+
+
 @dataclass(frozen=True)
 class GoLoad:
     """A stage that sends requests with etcd's `benchmark` tool, which uses the Go client."""
@@ -290,12 +303,13 @@ class GoLoad:
                 rpc_pb2_grpc.KVStub(channel).Put(existing, timeout=_TIMEOUT_SECONDS)
             requests = wanted.calls(self.requests)
             command = [str(tool), *cluster.client_flags(), *self.arguments.split(), str(requests)]
-            with _cost(cluster, wanted, requests) as found:
+            with cost_of(cluster, wanted, requests) as found:
                 done = subprocess.run(command, capture_output=True, text=True, timeout=_TIMEOUT_SECONDS, check=False)
             # The tool exits with 0 even if requests fail.
             errors = re.findall(r"^  \[(\d+)\]\t(.*)", done.stdout, flags=re.MULTILINE)
             if done.returncode or any(text != _LAGGING_MEMBER for _, text in errors):
                 raise RuntimeError(f"benchmark {self.arguments} failed: {done.stderr[-300:]} {done.stdout[-300:]}")
+            _check_progress(done.stderr)
             # A store that aborts more requests must not appear cheaper.
             share = 1 - sum(int(count) for count, _ in errors) / requests
             return {

@@ -52,6 +52,7 @@ GO_STAGES: dict[str, Stage] = {
             10_000,
         ),
         ("go-lock", "stm --clients 10 --conns 10 --stm-locker lock-client --isolation c --keys 100 --total", 500),
+        ("go-watch", "watch --clients 10 --conns 10 --streams 10 --watch-per-stream 10 --put-total", 2_000),
         ("go-watch-get", "watch-get --clients 10 --conns 10 --streams 10 --events 100 --watchers", 2_000),
     )
 }
@@ -113,8 +114,9 @@ GO_ROWS: list[Row] = [
     *_rows("go-stm", "benchmark stm, four keys, serializable snapshot, 50 clients", 0.65),
     *_rows("go-txn-put", "benchmark txn-put, 32 puts, 100 clients", 0.55),
     *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.47),
-    # These two abort on etcd with a password, because a follower rejects a token that it has not yet applied.
+    # These end early on etcd with a password, because a follower rejects a token that it has not yet applied.
     *_rows("go-lock", "benchmark stm under one lock, 10 clients", 1.1, "cpu rate", "certificate"),
+    *_rows("go-watch", "benchmark watch, puts that each reach 100 watchers", None, "cpu", "certificate"),
     *_rows(
         "go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.85, "cpu", "certificate"
     ),

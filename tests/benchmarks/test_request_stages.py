@@ -32,11 +32,16 @@ def test_each_stage_measures_every_value_that_the_report_needs(stage, member):
 
 
 @pytest.mark.parametrize(
-    ("script", "error"), [(None, "tool is missing"), ("exit 1", "failed"), ("echo '  [3]\ttimeout'", "failed")]
+    ("script", "error"),
+    [
+        ("exit 1", "failed"),
+        ("echo '  [3]\ttimeout'", "failed"),
+        ("echo '100 / 100 [---] 100.00% 7 / 5000 [>__] 0.14%' >&2", "ended after 7 of 5000"),
+        ("true", "no progress"),
+    ],
 )
-def test_a_missing_or_failing_benchmark_tool_produces_no_measurement(script, error, member, tmp_path):
-    if script:
-        (tmp_path / "benchmark").write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / "benchmark").chmod(0o755)
+def test_a_failed_or_incomplete_run_of_the_benchmark_tool_produces_no_measurement(script, error, member, tmp_path):
+    (tmp_path / "benchmark").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "benchmark").chmod(0o755)
     with pytest.raises(RuntimeError, match=error):
         GO_STAGES["go-put"].measure(Setup(tmp_path, None))(member, Wanted(frozenset(), 0.002))
