@@ -423,7 +423,7 @@ cluster-down: venv
 
 ## Compare RaftKV with etcd on each benchmark target. This takes about an hour.
 ## ROWS=NAME,... ROUNDS=N SCALE=0.1 ETCD=BINARY BASELINE=OTHER/build/compiled/bin/raftkv
-## ROWS defaults to `published`, which requires etcd's `benchmark` tool beside ETCD.
+## ROWS defaults to `published`, which requires etcd's `benchmark` tool beside ETCD. ROWS=network requires root.
 ## docs/internals/performance.md lists the other groups.
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE)) \

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Literal
@@ -131,7 +131,11 @@ class Cluster(processes.Cluster):
         endpoints = tuple(Endpoint("127.0.0.1", member.client_port) for member in members)
         if self.security is None:
             return Target(endpoints)
-        return Target(endpoints, True, self.security.ca_file, timeout_seconds=START_SECONDS).logged_in(USER, PASSWORD)
+        target = Target(endpoints, True, self.security.ca_file, timeout_seconds=START_SECONDS)
+        if self.security.by_certificate:
+            pair = self.security.user_certificate
+            return replace(target, cert=Path(pair.cert), key=Path(pair.key))
+        return target.logged_in(USER, PASSWORD)
 
     def channel(self, member: NodeProcess | None = None, user: str = USER) -> AbstractContextManager[grpc.Channel]:
         """Opens a connection to a member, which defaults to the leader."""

@@ -6,15 +6,23 @@ import tempfile
 from pathlib import Path
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster
+from benchmarks.etcd_binary import etcd_version
 from benchmarks.target_types import Column, Setup
 
 _TMPFS = Path("/dev/shm")
 # A local disk uses at least 4 KiB of the buffer for each sync, so it needs a larger buffer to absorb a stall.
 _LOCAL_DISK = ("--adr-medium=local-disk", "--adr-size=256Mi")
+_KUBEADM = ("--watch-progress-notify-interval=5s", "--snapshot-count=10000")
 
 
 def _fast_disk(setup: Setup) -> Path:
     return setup.disk or Path(tempfile.gettempdir())
+
+
+def _etcd_like_kubeadm(setup: Setup) -> Cluster:
+    is_experimental = etcd_version(setup.etcd).startswith(("3.4.", "3.5."))
+    flags = tuple(flag.replace("--watch", "--experimental-watch") for flag in _KUBEADM) if is_experimental else _KUBEADM
+    return EtcdCluster(3, setup.etcd, setup.disk, flags, login="certificate")
 
 
 def _of_size(size: int) -> dict[str, Column]:
@@ -51,6 +59,22 @@ COLUMNS: dict[str, Column] = {
         "RaftKV, 3 members, disk mode, client certificates",
         "power",
         lambda s: RaftKVCluster(3, s.disk, login="certificate"),
+    ),
+    "baseline-certificate": Column(
+        "baseline build, 3 members, disk mode, client certificates",
+        "power",
+        lambda s: RaftKVCluster(3, s.disk, login="certificate", binary=s.baseline),
+    ),
+    "etcd-kubeadm": Column("etcd, 3 members, kubeadm's flags", "power", _etcd_like_kubeadm),
+    "disk-kubeadm": Column(
+        "RaftKV, 3 members, disk mode, kubeadm's flags",
+        "power",
+        lambda s: RaftKVCluster(3, s.disk, extra=_KUBEADM, login="certificate"),
+    ),
+    "baseline-kubeadm": Column(
+        "baseline build, 3 members, disk mode, kubeadm's flags",
+        "power",
+        lambda s: RaftKVCluster(3, s.disk, extra=_KUBEADM, login="certificate", binary=s.baseline),
     ),
     "etcd-slow": Column(
         "etcd, slow data volume", "power", lambda s: EtcdCluster(5, s.etcd, s.slow_disk().directory, login="password")

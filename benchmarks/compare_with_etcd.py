@@ -9,6 +9,7 @@ guarantees are comparable.
     make bench ROWS=all-puts,low-rate     selected rows, beside Debian's etcd
     make bench ROWS=restarts              failed requests during restarts and crashes
     make bench BASELINE=DIR/bin/raftkv    compares with another build of RaftKV
+    make bench BASELINE=... ROWS=...      also prints that build's ratio to etcd below each selected row
     python -m benchmarks.compare_with_etcd --list      lists the rows' names
 
 The results are written to build/bench/, with every sample, the machine and the commit.
@@ -22,6 +23,7 @@ import json
 import os
 import platform
 import shutil
+import ssl
 import statistics
 import subprocess
 import sys
@@ -38,12 +40,13 @@ from benchmarks.restarts.targets import restart_table
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Setup
-from benchmarks.targets import GROUPS, ROWS, STAGES, chosen
+from benchmarks.targets import GROUPS, ROWS, STAGES, chosen, with_baseline
 from tests.support.server.processes import RAFTKV
 from tools import PackageUnavailable
 
 _ROOT = Path(__file__).parents[1]
 _ROUNDS = 3
+_IMAGE_OPENSSL = (3, 5)
 _FACTORS = {"ms": 1e3, "MB": 1e-6, "MiB": 1 / (1 << 20)}
 """Factors that convert a stage's measurement to the unit of a row."""
 
@@ -220,6 +223,7 @@ def this_machine() -> dict[str, Any]:
         "processor": cpu[0] if cpu else "",
         "kernel": platform.release(),
         "python": platform.python_version(),
+        "openssl": ssl.OPENSSL_VERSION,  # The members' engine loads the same shared library.
         "load_average_before": os.getloadavg(),
         "time": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
     }
@@ -277,6 +281,8 @@ def main(arguments: list[str]) -> int:
         return 0
     try:
         rows = chosen(options.rows or ("baseline" if options.baseline else "published"))
+        if options.baseline:
+            rows = with_baseline(rows)
         setup = Setup(etcd_directory(), options.disk, baseline=options.baseline)
         machine = this_machine() | {"etcd": etcd_version(setup.etcd)}
         if any(row in GROUPS["go"] for row in rows) and not (setup.etcd / "benchmark").exists():
@@ -284,11 +290,14 @@ def main(arguments: list[str]) -> int:
                 "etcd's benchmark tool is missing. Put it next to the binary that ETCD names, or select other rows, "
                 "such as ROWS=requests,media"
             )
-        if any(row in GROUPS["baseline"] for row in rows):
+        if any(column.startswith("baseline") for row in rows for column in row.columns):
             machine["baseline"] = baseline_version(options.baseline)
     except (ValueError, PackageUnavailable) as error:
         print(f"bench: {error}", file=sys.stderr)
         return 2
+    print(machine["openssl"], flush=True)
+    if ssl.OPENSSL_VERSION_INFO < _IMAGE_OPENSSL:
+        print("This OpenSSL is older than the image's, so RaftKV's new connections can cost more.", flush=True)
     interrupt_on_sigterm()
     results, began = Results(), time.monotonic()
     with contextlib.ExitStack() as stack:

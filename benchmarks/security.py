@@ -36,7 +36,7 @@ class _Token(grpc.UnaryUnaryClientInterceptor, grpc.StreamStreamClientIntercepto
 
 
 class Security:
-    """A temporary CA, a certificate for members at `addresses`, and one that identifies `USER`.
+    """A temporary CA, a certificate for members at `addresses`, and certificates that identify `USER` and root.
 
     Clients log in with a password, unless `by_certificate` is set.
     """
@@ -48,6 +48,7 @@ class Security:
         ca = CertificateAuthority(directory)
         self.ca_file = Path(ca.file)
         self.user_certificate = ca.pair(USER)
+        self.root_certificate = ca.pair("root")
         self._member = ca.pair("member", names=[x509.IPAddress(ip_address(address)) for address in addresses])
 
     def flags(self) -> list[str]:

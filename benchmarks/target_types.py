@@ -57,6 +57,13 @@ class Stage:
     """The maximum number of rounds. If None, the caller decides."""
     slow: bool = False
     """Whether it needs the slow disk."""
+    starts_column: bool = False
+    """Whether ``alone`` creates its cluster with the column's ``make``."""
+
+    @property
+    def runs_baseline(self) -> bool:
+        """Whether a baseline column runs the baseline build in this stage."""
+        return self.measure is not None or self.starts_column
 
 
 def plain(measure: Callable[[Cluster, Wanted], Figures]) -> Stage:

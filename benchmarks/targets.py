@@ -9,7 +9,10 @@ from __future__ import annotations
 from dataclasses import replace
 
 from benchmarks import stages
+from benchmarks.columns import COLUMNS
+from benchmarks.kubernetes_targets import KUBERNETES_GROUPS, KUBERNETES_STAGES
 from benchmarks.media_targets import MEDIA_ROWS, MEDIA_STAGES
+from benchmarks.network_targets import NETWORK_GROUPS, NETWORK_STAGES
 from benchmarks.request_targets import GO_ROWS, GO_STAGES, REQUEST_ROWS, REQUEST_STAGES
 from benchmarks.restarts.targets import RESTART_GROUPS, RESTART_STAGES
 from benchmarks.sizing_targets import SIZING_GROUPS, SIZING_STAGES
@@ -28,7 +31,7 @@ WORKLOAD_STAGES: dict[str, Stage] = {
 }
 
 STAGES = WORKLOAD_STAGES | MEDIA_STAGES | REQUEST_STAGES | GO_STAGES
-STAGES |= TENANT_STAGES | STORE_STAGES | RESTART_STAGES | SIZING_STAGES
+STAGES |= TENANT_STAGES | STORE_STAGES | RESTART_STAGES | SIZING_STAGES | NETWORK_STAGES | KUBERNETES_STAGES
 
 
 def _row(stage: str, figure: str, title: str, unit: str, subject: str, target: float | None) -> Row:
@@ -71,7 +74,7 @@ _COMPARED_WITH_BASELINE = [
     _row("restart", "database", "the same: size of its database", "MiB", "disk-1", None),
 ]
 
-FEATURE_GROUPS = TENANT_GROUPS | STORE_GROUPS | RESTART_GROUPS | SIZING_GROUPS
+FEATURE_GROUPS = TENANT_GROUPS | STORE_GROUPS | RESTART_GROUPS | SIZING_GROUPS | NETWORK_GROUPS | KUBERNETES_GROUPS
 """The groups of rows that each measure one feature."""
 GROUPS = {
     "published": _PUBLISHED,
@@ -82,6 +85,19 @@ GROUPS = {
     **FEATURE_GROUPS,
 }
 ROWS = {row.name: row for rows in GROUPS.values() for row in rows}
+
+
+def with_baseline(rows: list[Row]) -> list[Row]:
+    """Adds a row after each comparison of disk mode with etcd, in which the baseline build replaces this build."""
+    found = []
+    for row in rows:
+        found.append(row)
+        column = row.subject.replace("disk", "baseline")
+        is_comparable = row.subject.startswith("disk") and column in COLUMNS and (row.base or "").startswith("etcd")
+        if is_comparable and STAGES[row.stage].runs_baseline:
+            title = "the same with the baseline build"
+            found.append(replace(row, name=f"{row.name}-before", title=title, subject=column, target=None))
+    return found
 
 
 def chosen(names: str) -> list[Row]:

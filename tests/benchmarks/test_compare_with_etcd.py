@@ -22,7 +22,7 @@ from benchmarks.columns import COLUMNS
 from benchmarks.compare_with_etcd import Results, judge, legend, measure, table
 from benchmarks.stages import Wanted
 from benchmarks.target_types import Row, Setup, Stage
-from benchmarks.targets import GROUPS, ROWS, STAGES, WORKLOAD_STAGES, chosen
+from benchmarks.targets import GROUPS, ROWS, STAGES, WORKLOAD_STAGES, chosen, with_baseline
 from tests.support.server.users import refusal
 from tools import ROOT
 
@@ -113,6 +113,23 @@ def test_benchmark_rounds_alternate_between_etcd_and_raftkv_and_every_sample_is_
 def test_an_unusable_baseline_build_is_rejected(baseline: Path | None, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         compare_with_etcd.baseline_version(baseline)
+
+
+def test_a_baseline_build_is_compared_with_etcd_only_in_stages_that_run_it() -> None:
+    rows = with_baseline(chosen("api-server-mix,network-2ms-mean-100,tenants-puts,first-reads,baseline-all-puts"))
+    assert [(row.name, row.subject, row.base, row.target) for row in rows if row.name not in ROWS] == [
+        ("api-server-mix-before", "baseline-kubeadm", "etcd-kubeadm", None),
+        ("network-2ms-mean-100-before", "baseline-3", "etcd-3", None),
+    ]
+
+
+def test_a_missing_benchmark_tool_is_reported_before_any_measurement(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(compare_with_etcd, "etcd_directory", lambda: tmp_path)
+    monkeypatch.setattr(compare_with_etcd, "etcd_version", lambda directory: "3.7.5")
+    assert compare_with_etcd.main(["--rows=go-put"]) == 2
+    assert "tool is missing" in capsys.readouterr().err
 
 
 def test_the_report_legend_shows_the_durability_level_that_members_detected(

@@ -10,12 +10,15 @@ import pytest
 from benchmarks.compare_with_etcd import Results, judge, measure, table
 from benchmarks.target_types import Setup
 from benchmarks.targets import FEATURE_GROUPS, chosen
+from tests.interop.control_plane.stalling_disk import can_stall_disks
 from tests.support.server.etcd_process import etcd_programs
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("group", FEATURE_GROUPS)
 def test_a_short_run_measures_every_benchmark_of_a_feature_group(group: str, tmp_path: Path) -> None:
+    if group == "network" and not can_stall_disks():
+        pytest.skip("network volumes require root and loop devices")
     rows, results = chosen(group), Results()
     measure(rows, Setup(etcd_programs(), tmp_path), 1, 0.001, results)
     print(table([judge(row, results) for row in rows]))
