@@ -824,6 +824,22 @@ class Load:
         The load starts once each stream has received `ready_count` messages in which the field `ready` is set.
         """
 
+    def wait_for_stream(
+        self,
+        operation: int,
+        *,
+        target: Sequence[int],
+        reported: Sequence[Sequence[int]],
+        request: bytes,
+        interval: float,
+    ) -> None:
+        """Makes each call of one operation last until the client's stream has reached the position in the response.
+
+        target: the path of the position in the operation's response.
+        reported: the paths of the position in a stream's message. The first field that is not 0 applies.
+        request: the message that requests a stream's position. It is sent every `interval` seconds while a call waits.
+        """
+
     def remember(self, numbers: Sequence[tuple[int, int]], memory: int = 0) -> None:
         """Sets the initial stored values in the table `memory`, from (key number, value) pairs."""
     def start(self) -> None: ...

@@ -30,8 +30,15 @@ _CALLS_OF_API_SERVERS = 1_000
 _CONNECTIONS_EACH = 2
 _NOT_WITH_NODES = (
     *("key_size", "val_size", "key_space_size", "sequential_keys", "ordered_keys", "rate", "total"),
-    *("mix", "watchers", "streams", "no_fill"),
+    *("mix", "watchers", "streams", "no_fill", "cached_gets", "other_writes"),
 )
+_OWN_TENANT, _OTHER_TENANT = b"tenant-a/", b"tenant-b/"
+"""With ``--other-writes``, these follow the key prefix. They must have the same length."""
+
+
+def _shape(args: argparse.Namespace, tenant: bytes = _OWN_TENANT) -> Shape:
+    prefix = args.key_prefix.encode() + (tenant if getattr(args, "other_writes", 0) else b"")
+    return Shape(prefix, args.key_size, args.val_size)
 
 
 def _plan(args: argparse.Namespace) -> LoadPlan:
@@ -49,7 +56,9 @@ def _plan(args: argparse.Namespace) -> LoadPlan:
             return workloads.put(Watchers(args.watchers, args.streams))
         case "kubernetes":
             watchers = Watchers(args.watchers, args.streams)
-            return workloads.kubernetes(args.mix, args.page, watchers)
+            other = workloads.other_tenant_operation(_shape(args, _OTHER_TENANT), args.other_writes)
+            others = [other] if other.weight else []
+            return workloads.kubernetes(args.mix, args.page, watchers, cached_gets=args.cached_gets, others=others)
         case "lease-grant":
             return workloads.grants()
         case "lease-keepalive":
@@ -89,6 +98,8 @@ def _check(parser: argparse.ArgumentParser, args: argparse.Namespace, shape: Sha
     if getattr(args, "txn_ops", 1) > args.key_space_size:
         parser.error("argument --txn-ops: a transaction puts each key once; --key-space-size is too small")
     watches = getattr(args, "watchers", 0) > 0
+    if getattr(args, "cached_gets", False) and not watches:
+        parser.error("argument --cached-gets: requires at least one watcher")
     if watches and shape.value_bytes < _STAMP_BYTES:
         parser.error(f"argument --val-size: watched values need at least {_STAMP_BYTES} bytes for a timestamp")
 
@@ -140,7 +151,7 @@ def main(arguments: Sequence[str]) -> int:
             from raftkv_node.bench.log_buffer.command import compare
 
             return compare(args)
-        shape = Shape(args.key_prefix.encode(), args.key_size, args.val_size)
+        shape = _shape(args)
         _check(parser, args, shape)
         access = _access(parser, args)
         target = _target(access, args.dial_timeout)

@@ -67,6 +67,18 @@ def make_parser() -> argparse.ArgumentParser:
     kubernetes.add_argument(
         "--streams", type=bounded_integer(1), default=10, help="number of watch streams (default 10)"
     )
+    kubernetes.add_argument(
+        "--cached-gets",
+        action="store_true",
+        help="serve gets as Kubernetes 1.38 does: read the revision, and wait until a watch has reached it",
+    )
+    kubernetes.add_argument(
+        "--other-writes",
+        type=bounded_integer(0, 1_000_000),
+        default=0,
+        metavar="WEIGHT",
+        help="add another tenant's puts, which no watcher receives, as a fourth part of --mix (default 0)",
+    )
     kubernetes.add_argument("--no-fill", action="store_true", help="do not create the objects first")
     beats = kubernetes.add_argument_group("simulated Kubernetes nodes, instead of --mix")
     beats.add_argument(

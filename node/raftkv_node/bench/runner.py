@@ -115,9 +115,7 @@ def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
     )
     workloads.add_to(load, plan, shape)
     if plan.knows_revisions:
-        shapes = {
-            operation.memory: operation.shape for operation in plan.operations if operation.shape is not None
-        } or {0: shape}
+        shapes = {one.memory: one.shape or shape for one in plan.operations if one.tracks_revisions}
         for memory, memory_shape in shapes.items():
             found = target.revisions(memory_shape.prefix, memory_shape.end)
             numbered = ((memory_shape.number(key, ordered=size.ordered), revision) for key, revision in found)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from raftkv_node._engine import Load
 from raftkv_node.bench.options import LONG_LEASE_SECONDS
@@ -15,6 +15,8 @@ from raftkv_node.bench.templates import Message, Placeholders, Shape, template
 from raftkv_node.pb import rpc_pb2
 
 _KEPT_KEYS = 1_000
+PROGRESS_REQUEST_SECONDS = 0.1
+"""Minimum time between two of kube-apiserver's progress requests on one watch stream."""
 
 PUT = "/etcdserverpb.KV/Put"
 RANGE = "/etcdserverpb.KV/Range"
@@ -37,6 +39,7 @@ LEASE_TTL = (3,)
 WATCH_CREATED = (3,)
 WATCH_CANCELED = (4,)
 WATCH_VALUE = (11, 2, 5)
+WATCH_MOD_REVISION = (11, 2, 3)
 
 
 @dataclass(frozen=True)
@@ -74,6 +77,13 @@ class Operation:
     """The operation's periodic schedule. If unset, the operation is chosen at random by `weight`."""
     memory: int = 0
     """Selects the table of last-seen revisions per key. Operations with the same number share a table."""
+    waits_for_watch: bool = False
+    """Whether a call lasts until the client's watch has reached the revision of the response."""
+
+    @property
+    def tracks_revisions(self) -> bool:
+        """Whether the operation updates the table of last-seen revisions."""
+        return any(destination == "key_number" for _, destination, _ in self.captures)
 
 
 @dataclass(frozen=True)
@@ -259,7 +269,31 @@ def list_operations(page: int, weight: int = 1) -> tuple[Operation, Operation]:
     )
 
 
-def kubernetes(mix: tuple[int, int, int], page: int, watchers: Watchers) -> LoadPlan:
+def cached_get_operation(weight: int) -> Operation:
+    """Returns a get that kube-apiserver serves from its watch cache, which is the default since Kubernetes 1.38.
+
+    The API server learns the current revision by reading the resource's prefix as a key, which does not exist.
+    """
+
+    def make(fill: Placeholders) -> Message:
+        return rpc_pb2.RangeRequest(key=fill.shape.prefix)
+
+    return Operation("cached get", RANGE, make, weight, waits_for_watch=True)
+
+
+def other_tenant_operation(shape: Shape, weight: int) -> Operation:
+    """Returns a put that advances the revision without an event. `shape` must be outside the watched range."""
+    return replace(put_operation(weight=weight), label="other tenant", shape=shape, writes=False)
+
+
+def kubernetes(
+    mix: tuple[int, int, int],
+    page: int,
+    watchers: Watchers,
+    *,
+    cached_gets: bool = False,
+    others: Sequence[Operation] = (),
+) -> LoadPlan:
     """Returns a workload that imitates how kube-apiserver handles objects such as Leases.
 
     It consists of paginated lists at one revision, compare-and-swap updates on the object's revision, gets, and watches
@@ -269,14 +303,15 @@ def kubernetes(mix: tuple[int, int, int], page: int, watchers: Watchers) -> Load
     operations = [
         *list_operations(page, lists),
         cas_operation(stamped=True, weight=updates),
-        read_operation(serializable=False, weight=gets),
+        cached_get_operation(gets) if cached_gets else read_operation(serializable=False, weight=gets),
+        *others,
     ]
     return LoadPlan(operations, watchers, needs_keys=True, knows_revisions=True)
 
 
 def add_to(load: Load, plan: LoadPlan, shape: Shape) -> None:
     """Adds the plan's operations and watch streams to the native load generator."""
-    for operation in plan.operations:
+    for number, operation in enumerate(plan.operations):
         made = template(operation.shape or shape, operation.make)
         beat = operation.beat
         load.add_operation(
@@ -294,6 +329,14 @@ def add_to(load: Load, plan: LoadPlan, shape: Shape) -> None:
             lost_after=beat.lost_seconds if beat else None,
             memory=operation.memory,
         )
+        if operation.waits_for_watch:
+            load.wait_for_stream(
+                number,
+                target=HEADER_REVISION,
+                reported=(WATCH_MOD_REVISION, HEADER_REVISION),
+                request=rpc_pb2.WatchRequest(progress_request={}).SerializeToString(),
+                interval=PROGRESS_REQUEST_SECONDS,
+            )
     ranges = plan.watchers.ranges or ((shape.prefix, shape.end),)
     like = plan.watchers.like_api_servers
     for count in _shares(plan.watchers):

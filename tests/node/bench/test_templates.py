@@ -92,6 +92,8 @@ def test_request_template_is_rejected_if_its_encoded_length_depends_on_a_placeho
         (rpc_pb2.WatchResponse, workloads.WATCH_CREATED, "created"),
         (rpc_pb2.WatchResponse, workloads.WATCH_CANCELED, "canceled"),
         (rpc_pb2.WatchResponse, workloads.WATCH_VALUE, "events.kv.value"),
+        (rpc_pb2.WatchResponse, workloads.WATCH_MOD_REVISION, "events.kv.mod_revision"),
+        (rpc_pb2.WatchResponse, workloads.HEADER_REVISION, "header.revision"),
     ],
 )
 def test_response_field_numbers_match_the_proto_files(answer: Any, path: Sequence[int], names: str) -> None:

@@ -177,6 +177,51 @@ def test_kubernetes_workload_lists_all_pages_and_watches_updates(member: NodePro
     assert sum(kv.version - 1 for kv in _stored(member, b"/kube/")) == done
 
 
+def _watch_requests(member: NodeProcess) -> float:
+    found = re.search(
+        r'^grpc_server_msg_received_total{[^}]*grpc_method="Watch"[^}]*} (\S+)', member.get("/metrics")[1], re.M
+    )
+    return float(found[1]) if found else 0.0
+
+
+def _cached_gets(member: NodeProcess, prefix: str, *arguments: str) -> dict[str, Any]:
+    """Runs one client with one watcher, so that each get follows the writes before it."""
+    fixed = "--cached-gets --clients 1 --watchers 1 --key-space-size 5 --total 40 --seed 1 --json"
+    done = _command(member, "kubernetes", "--key-prefix", prefix, *fixed.split(), *arguments)
+    assert done.stdout, done.stderr
+    figures: dict[str, Any] = json.loads(done.stdout)
+    return figures
+
+
+def test_cached_gets_need_only_events_if_all_writes_are_watched(member: NodeProcess) -> None:
+    figures = _cached_gets(member, "/own/", "--mix", "0:1:1")
+    operations = figures["operations"]
+    assert operations["cached get"]["count"] + operations["cas"]["count"] == 40
+    assert operations["cached get"]["count"] > 10
+    assert figures["events"]["count"] == figures["events"]["expected"] == operations["cas"]["count"]
+
+
+def test_cached_gets_beside_another_tenant_wait_for_periodic_progress_requests(member: NodeProcess) -> None:
+    requests_before = _watch_requests(member)
+    figures = _cached_gets(member, "/two/", "--mix", "0:1:2", "--other-writes", "1")
+    progress_requests = _watch_requests(member) - requests_before - 1
+    operations = figures["operations"]
+    assert figures["errors"] == operations["cas"]["missed"] == 0
+    assert sum(kv.version for kv in _stored(member, b"/two/tenant-b/")) == operations["other tenant"]["count"] > 0
+    assert figures["events"]["count"] == figures["events"]["expected"] == operations["cas"]["count"] > 0
+    assert 2 <= progress_requests <= 1 + figures["total_seconds"] / workloads.PROGRESS_REQUEST_SECONDS
+
+
+def test_a_cached_get_times_out_if_its_watch_stays_behind(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(workloads, "PROGRESS_REQUEST_SECONDS", 600.0)
+    other = workloads.other_tenant_operation(Shape(b"/late-b/", 24, 64), 1)
+    plan = workloads.kubernetes((0, 0, 1), 10, Watchers(1, 1), cached_gets=True, others=[other])
+    size = replace(_SIZE, clients=1, connections=1, total=8, call_timeout_seconds=0.5, seed=1)
+    outcome = _run(member, plan, size, b"/late-a/")
+    assert "timed out waiting for a stream to catch up" in [message for _, _, message, _ in outcome.snapshot.errors]
+    assert outcome.errors + outcome.all_latencies().count == 8
+
+
 def test_requested_rate_is_maintained(member: NodeProcess) -> None:
     size = replace(_SIZE, total=None, duration_seconds=2.0, rate=300.0)
     outcome = _run(member, workloads.put(), size, b"/rate/")

@@ -5,6 +5,7 @@ use super::clients::Clients;
 use super::fields;
 use super::http2::{self, Receiver, Status, status};
 use super::plan::{Plan, STAMP_BYTES};
+use super::positions::Position;
 use super::stats::Stats;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
@@ -44,6 +45,8 @@ pub struct StreamState {
     pub input: Vec<u8>,
     pub ready: u64,
     pub open: bool,
+    pub stream_id: u32,
+    pub position: Position,
 }
 
 /// Receives a connection's frames, and records them as responses to calls and as stream events.
@@ -65,7 +68,9 @@ impl Receiver for Answers<'_> {
             Some(&Owner::Client(client)) => {
                 let state = &mut self.clients.all[client];
                 self.stats.operations[state.operation].answer_bytes += chunk.len() as u64;
-                if self.plan.operations[state.operation].reads_answer() {
+                if self.plan.operations[state.operation].reads_answer()
+                    || self.plan.wait_after(state.operation).is_some()
+                {
                     state.answer.extend_from_slice(chunk);
                 }
                 let on_stream = self.plan.operations[state.operation].on_stream && state.busy;
@@ -106,6 +111,20 @@ impl Receiver for Answers<'_> {
 
 impl Answers<'_> {
     fn call_ended(&mut self, client: usize, status: &Status) {
+        let state = &self.clients.all[client];
+        if status.code == http2::CODE_OK
+            && let Some(wait) = self.plan.wait_after(state.operation)
+        {
+            let target = fields::number(state.answer.get(5..).unwrap_or_default(), &wait.target);
+            let stream = &mut self.streams[self.plan.stream_of(client)];
+            if stream.position.must_wait(client, target) {
+                return;
+            }
+        }
+        self.complete(client, status);
+    }
+
+    fn complete(&mut self, client: usize, status: &Status) {
         let state = &mut self.clients.all[client];
         state.busy = false;
         let number = state.operation;
@@ -165,6 +184,11 @@ impl Answers<'_> {
         }
         if fields::number(message, &plan.ready) != 0 {
             self.streams[n].ready += 1;
+        }
+        if let Some(wait) = &self.plan.wait {
+            for client in self.streams[n].position.advance(wait, message) {
+                self.complete(client, &status(http2::CODE_OK, ""));
+            }
         }
         let (mark, now) = (self.plan.seed.to_be_bytes(), self.now);
         let (stats, events) = (&mut self.stats.events, &mut *self.events);

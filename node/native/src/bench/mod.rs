@@ -7,6 +7,7 @@
 //! - [`clients`] tracks the calls in flight.
 //! - [`choice`] picks the next operation and key, and [`beats`] schedules periodic calls.
 //! - [`answers`] processes responses, and [`fields`] reads individual fields from them.
+//! - [`positions`] holds calls until a stream has caught up with their responses.
 //! - [`histogram`] records latencies.
 //!
 //! docs/decisions/0006-load-generator.md explains why the generator is in the engine's crate.
@@ -21,6 +22,7 @@ mod fields;
 mod histogram;
 mod http2;
 mod plan;
+mod positions;
 mod python;
 mod run;
 mod stats;

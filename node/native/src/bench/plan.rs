@@ -4,6 +4,7 @@
 //! which keys, values and captured numbers are inserted. It also supplies the field numbers to read from responses.
 
 use crate::bench::fields::Path;
+use crate::bench::positions::Wait;
 use crate::transport::net::tls::ClientTls;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -184,6 +185,7 @@ pub struct Plan {
     pub methods: Vec<String>,
     pub operations: Vec<Operation>,
     pub streams: Vec<Stream>,
+    pub wait: Option<Wait>,
     /// Initial values of the per-key numbers.
     pub remembered: Vec<Remembered>,
     pub seed: u64,
@@ -204,6 +206,16 @@ impl Plan {
         self.operations.iter().any(|one| one.beat.is_some())
     }
 
+    /// Returns the wait that follows each response to `operation`, if there is one.
+    pub fn wait_after(&self, operation: usize) -> Option<&Wait> {
+        self.wait.as_ref().filter(|one| one.operation == operation)
+    }
+
+    /// Returns the index of the stream for which `client` waits. The plan must have a stream.
+    pub fn stream_of(&self, client: usize) -> usize {
+        client % self.streams.len()
+    }
+
     /// Returns how many captured numbers each key has.
     pub fn memories(&self) -> u64 {
         let used = self.operations.iter().map(|one| one.memory + 1);
@@ -222,6 +234,11 @@ impl Plan {
         }
         if !self.has_beats() && self.operations.iter().all(|one| one.weight == 0) {
             return Some("a load needs an operation with a weight".into());
+        }
+        if let Some(wait) = &self.wait
+            && (self.streams.is_empty() || wait.operation >= self.operations.len())
+        {
+            return Some("a wait for a stream needs a stream and an existing operation".into());
         }
         if self.keys.space == 0 || self.keys.digits == 0 || self.keys.digits > 16 {
             return Some("the key space needs at least one key and 1 to 16 digits".into());

@@ -4,6 +4,7 @@ use crate::bench::histogram::Histogram as Counts;
 use crate::bench::plan::{
     Beat, Capture, Endpoint, Keys, Memory, Operation, Patch, Plan, Remembered, Stream, When,
 };
+use crate::bench::positions::Wait;
 use crate::bench::run::{self, WAKE};
 use crate::bench::stats::{Phase, Shared, Stats};
 use crate::transport::net::tls::{HTTP2, TlsConfig};
@@ -242,6 +243,7 @@ impl Load {
             methods: Vec::new(),
             operations: Vec::new(),
             streams: Vec::new(),
+            wait: None,
             remembered: Vec::new(),
             seed,
         };
@@ -332,6 +334,25 @@ impl Load {
                 stamp,
             });
         })
+    }
+
+    #[pyo3(signature = (operation, *, target, reported, request, interval))]
+    fn wait_for_stream(
+        &self,
+        operation: usize,
+        target: Vec<u32>,
+        reported: Vec<Vec<u32>>,
+        request: Vec<u8>,
+        interval: f64,
+    ) -> PyResult<()> {
+        let wait = Wait {
+            operation,
+            target,
+            reported,
+            request,
+            interval: seconds(interval, "interval")?,
+        };
+        self.change(|plan| plan.wait = Some(wait))
     }
 
     #[pyo3(signature = (numbers, memory=0))]

@@ -181,9 +181,10 @@ impl Load {
                     return Ok(());
                 }
             }
+            let until_request = self.request_positions();
             self.flush_dirty(&mut shared.lock());
             let wait = if again.is_empty() && self.dirty.is_empty() {
-                next_tick.saturating_duration_since(Instant::now())
+                until_request.min(next_tick.saturating_duration_since(Instant::now()))
             } else {
                 Duration::ZERO
             };
@@ -267,6 +268,29 @@ impl Load {
             }
         }
         Ok(over)
+    }
+
+    /// Requests the positions of the streams for which clients wait. Returns the time until the next request is due.
+    fn request_positions(&mut self) -> Duration {
+        let (now, mut next_ns) = (self.now(), u64::MAX);
+        let Some(wait) = &self.plan.wait else {
+            return Duration::MAX;
+        };
+        let mut written = Vec::new();
+        for stream in self.streams.iter_mut().filter(|stream| stream.open) {
+            if stream.position.request_due_ns().is_some_and(|at| at <= now)
+                && let Some(connection) = &mut self.links[stream.link].connection
+            {
+                connection.send_message(stream.stream_id, &wait.request);
+                stream.position.record_request(wait, now);
+                written.push(stream.link);
+            }
+            next_ns = next_ns.min(stream.position.request_due_ns().unwrap_or(u64::MAX));
+        }
+        for link in written {
+            self.mark_dirty(link);
+        }
+        Duration::from_nanos(next_ns.saturating_sub(now))
     }
 
     /// Returns the planned number of calls. Returns `None` if it is not known in advance, as in a closed loop with only
@@ -553,6 +577,7 @@ impl Load {
             let plan = &self.plan.streams[n];
             let id = connection.open(plan.method, &plan.messages);
             link.owners.insert(id, Owner::Stream(n));
+            self.streams[n].stream_id = id;
             self.streams[n].input.clear();
             (self.streams[n].ready, self.streams[n].open) = (0, true);
         }
@@ -664,14 +689,18 @@ impl Load {
             client.busy = false;
             client.kept_stream = 0;
             let (at, id, operation) = (client.link, client.stream_id, client.operation);
-            self.links[at].owners.remove(&id);
-            if let Some(connection) = &mut self.links[at].connection {
-                connection.reset(id);
-            }
-            stats.error(
-                operation,
-                &status(CODE_DEADLINE_EXCEEDED, "timed out waiting for a response"),
-            );
+            let was_answered = self.plan.wait_after(operation).is_some()
+                && self.streams[self.plan.stream_of(n)].position.cancel(n);
+            let why = if was_answered {
+                "timed out waiting for a stream to catch up"
+            } else {
+                self.links[at].owners.remove(&id);
+                if let Some(connection) = &mut self.links[at].connection {
+                    connection.reset(id);
+                }
+                "timed out waiting for a response"
+            };
+            stats.error(operation, &status(CODE_DEADLINE_EXCEEDED, why));
             self.in_flight -= 1;
             self.idle.push_back(n);
             self.mark_dirty(at);
