@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
 import grpc
 import pytest
@@ -87,6 +89,39 @@ def test_io_thread_takes_over_socket_io_when_the_event_loop_stops_polling(inline
             wait_for(lambda: inline.stat("connections_accepted") > accepted, "the other connection")
             inline.resume()
             assert call.result() == b"y"
+
+
+def _io_threads() -> set[str]:
+    found = set()
+    for task in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):  # A thread of an earlier test may exit.
+            if (task / "comm").read_text() == "engine-io\n":
+                found.add(task.name)
+    return found
+
+
+def _sleeps(thread_id: str) -> int:
+    status = Path(f"/proc/self/task/{thread_id}/status").read_text()
+    return int(status.split("\nvoluntary_ctxt_switches:")[1].split()[0])
+
+
+def test_io_thread_sleeps_while_the_caller_is_idle_and_still_takes_over() -> None:
+    before = _io_threads()
+    engine = native.Engine(rounds="inline", poll_patience_seconds=0.002)
+    engine.start()
+    try:
+        wait_for(lambda: _io_threads() - before, "the I/O thread")
+        (io_thread,) = _io_threads() - before
+        for _ in range(2):
+            engine.poll(0)  # switches to inline rounds
+            sleeps = _sleeps(io_thread)
+            engine.poll(0.1)
+            assert _sleeps(io_thread) - sleeps < 15, "periodic checks would wake it 50 times"
+            threaded = engine.stats()["rounds_threaded"]
+            engine.poll(0.02)
+            wait_for(lambda threaded=threaded: engine.stats()["rounds_threaded"] > threaded, "the takeover")
+    finally:
+        engine.shutdown(0)
 
 
 def test_flush_sends_a_reply_before_the_next_poll() -> None:

@@ -11,9 +11,11 @@
 //! At most one thread holds the reactor. The holder and the mode change under one lock ([`State`]), so that neither
 //! thread can wait for the other forever. In threaded mode, the I/O thread always holds the reactor. In inline mode, it
 //! sleeps and checks periodically. If the caller has stayed out of `poll` for too long, it is in a long turn and the
-//! I/O thread takes over. No socket waits much longer than that timeout.
+//! I/O thread takes over. No socket waits much longer than that timeout. In an idle process, a timer replaces the
+//! periodic checks ([`super::watchdog`]).
 
 use super::event_loop::Reactor;
+use super::watchdog::Watchdog;
 use crate::locks::lock;
 use crate::transport::queues::exchange::{Deferral, Exchange, Health};
 use crate::transport::queues::inbox::Inbox;
@@ -88,6 +90,7 @@ struct State {
     holder: Holder,
     /// A shutdown has been requested. The I/O thread performs it, and rounds never run inline again.
     ending: bool,
+    watchdog: Watchdog,
 }
 
 pub struct Driver {
@@ -118,6 +121,7 @@ impl Driver {
             state: Mutex::new(State {
                 holder: Holder::NoThread,
                 ending: false,
+                watchdog: Watchdog::new(),
             }),
             changed: Condvar::new(),
             pace: Mutex::new(Pace::new()),
@@ -160,6 +164,17 @@ impl Driver {
                 self.exchange.set_inline(false);
                 state.holder = Holder::IoThread;
                 return;
+            }
+            // A poll that is in progress takes the lock before it returns, and then starts the timer.
+            let is_in_poll = inline
+                && state.holder == Holder::Poller
+                && self.exchange.time_since_poll().is_zero();
+            if let Some(alarm) = state.watchdog.check(is_in_poll) {
+                drop(state);
+                alarm.wait();
+                state = lock(&self.state);
+                state.watchdog.woke();
+                continue;
             }
             let rested = self.changed.wait_timeout(state, self.takeover_timeout);
             state = rested.unwrap_or_else(PoisonError::into_inner).0;
@@ -204,6 +219,7 @@ impl Driver {
         let deadline = Instant::now().checked_add(timeout);
         let turn = self.exchange.time_since_poll();
         self.exchange.enter_poll();
+        lock(&self.state).watchdog.poll_began();
         lock(&self.pace).record_turn(turn);
         if self.exchange.inline() {
             self.run_inline(deadline);
@@ -213,6 +229,7 @@ impl Driver {
         self.exchange.take_inbox(inbox, left);
         self.choose(inbox.count);
         self.exchange.leaves();
+        lock(&self.state).watchdog.poll_ended(self.takeover_timeout);
     }
 
     /// Executes the submitted commands and writes their output now, if they would otherwise wait for the next poll.
@@ -305,8 +322,9 @@ impl Driver {
     }
 
     fn set_inline(&self, inline: bool) {
-        let state = lock(&self.state);
+        let mut state = lock(&self.state);
         self.exchange.set_inline(inline && !state.ending);
+        state.watchdog.wake();
         drop(state);
         self.changed.notify_all();
     }

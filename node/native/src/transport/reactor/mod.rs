@@ -8,3 +8,4 @@ pub(super) mod driver;
 pub(super) mod event_loop;
 mod partial_requests;
 mod send_buffers;
+mod watchdog;
