@@ -207,6 +207,11 @@ class Group:
             if until():
                 return
 
+    def tick(self) -> None:
+        """Runs one turn of each member, which includes its tick if that is due, and delivers the resulting messages."""
+        self.run(lambda: True, rounds=1)
+        self.run(lambda: not any(one.waits for one in self._transports))
+
     def put(self, leader: int, messages: list[bytes]) -> None:
         """Delivers puts to the leader in one batch. Returns when they are answered and all members are idle."""
         transport = self._transports[leader]

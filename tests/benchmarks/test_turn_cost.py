@@ -1,4 +1,4 @@
-"""Counts the bytecode instructions that a put costs five members. The count is the same on every machine.
+"""Counts the bytecode instructions of a put and of an idle tick. The counts are the same on every machine.
 
 A timing test cannot detect a 20% regression without being flaky, but this test can. It counts only Python instructions,
 not work in the engine or in C functions. If a change exceeds a limit deliberately, measure its cost with `python -m
@@ -25,20 +25,36 @@ LONE_PUT = 32_100
 """Instructions of all five members for an unbatched put (CPython 3.11; later versions need fewer)."""
 PUT_OF_MANY = 2_550
 """Instructions per put in a batch of a thousand."""
+IDLE_TICK = 10_400
+"""Instructions per member for a heartbeat interval without requests."""
+
+
+class Clock:
+    """A clock that runs until the test sets its time."""
+
+    def __init__(self) -> None:
+        self.stopped_at = 0.0
+
+    def __call__(self) -> float:
+        return self.stopped_at or time.monotonic()
 
 
 @pytest.fixture(scope="module")
-def group() -> Iterator[turn_cost.Group]:
+def clock() -> Clock:
+    return Clock()
+
+
+@pytest.fixture(scope="module")
+def group(clock: Clock) -> Iterator[turn_cost.Group]:
     """Five members whose clock stops after the election.
 
     Tracing is slow. With a running clock, heartbeats and commit notices would add more work the busier the machine is.
     """
-    stopped_at = 0.0
     with pytest.MonkeyPatch.context() as patch:
         for module in (environment, node):
-            patch.setattr(module, "monotonic", lambda: stopped_at or time.monotonic())
+            patch.setattr(module, "monotonic", clock)
         with turn_cost.Group() as group:
-            stopped_at = time.monotonic()
+            clock.stopped_at = time.monotonic()
             turn_cost.puts(group, 500, 1)
             turn_cost.puts(group, 2 * turn_cost.KEYS, 1000)  # all keys exist and are sorted
             yield group
@@ -90,3 +106,17 @@ def test_the_instruction_count_per_put_does_not_regress(
     counted = instructions(group, together, times)
     assert counted <= LOSS * measured, f"{counted:.0f} instructions for a put, {measured} were measured"
     assert counted >= measured / 3, "the count misses most of the work"
+
+
+@pytest.mark.skipif(sys.implementation.name != "cpython", reason="counts CPython's instructions")
+def test_the_instruction_count_per_idle_tick_does_not_regress(group: turn_cost.Group, clock: Clock) -> None:
+    """Counts the cheapest tick, because the others include work that is due once a second or after a write."""
+    counts = []
+    for _ in range(12):
+        clock.stopped_at += group.nodes[0].config.heartbeat_interval / 1000
+        with Counter() as counter:
+            group.tick()
+        counts.append(counter.instructions / len(group.nodes))
+    counted = min(counts[1:])  # The first interval began before the clock stopped.
+    assert counted <= LOSS * IDLE_TICK, f"{counted:.0f} instructions for a tick, {IDLE_TICK} were measured"
+    assert counted >= IDLE_TICK / 3, "the count misses most of the work"

@@ -570,9 +570,8 @@ class Log(ABC):
         """
         found: dict[str, str] = {}
         lag, failure, limit = self.lag_seconds(), self._drain_failure, self._options.stalled_after_seconds
-        where = self._options.segment_folder
         if failure is not None:
-            reason = failure.strerror or str(failure)
+            where, reason = self._options.segment_folder, failure.strerror or str(failure)
             if may_retry(failure):
                 found[ALARM_NO_SPACE] = (
                     f"no space for the log in {where}: {reason}; free disk space, and writing resumes automatically"
@@ -582,6 +581,7 @@ class Log(ABC):
                     f"the log could not be written to {where}: {reason}; retrying with a new segment file"
                 )
         if lag > limit + (self._options.drain_interval_seconds if self._options.adr_path is not None else 0.0):
+            where = self._options.segment_folder
             found[ALARM_STALLED] = f"no log records were written to disk in {where} for {lag:.0f} s"
         since = self._full_since
         if since is not None and now() - since > limit:

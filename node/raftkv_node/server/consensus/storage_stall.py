@@ -46,8 +46,10 @@ class StorageStall:
 
     def tick(self, now: float) -> None:
         """Reports the conditions of a stall, and the recovery from any condition that prevented leading."""
-        conditions = self._conditions
-        self._pending_since = {work: self._pending_since.get(work, now) for work in self._pending()}
+        conditions, pending = self._conditions, self._pending()
+        if not pending and not self._pending_since and self._is_at_rest():
+            return
+        self._pending_since = {work: self._pending_since.get(work, now) for work in pending}
         timeouts = (now - min(self._pending_since.values(), default=now)) / self._timeout_seconds
         is_lasting = timeouts >= TRANSFER_TIMEOUTS
         conditions.report_if(Condition.STORAGE_STALLED, timeouts >= 1)
@@ -64,6 +66,13 @@ class StorageStall:
         conditions.report_if(Condition.COMMITS_STALLED, are_commits_stalled)
         if self._replica.raft.is_leader:
             self._replica.raft.commits_stalled = are_commits_stalled
+
+    def _is_at_rest(self) -> bool:
+        """Returns whether no write waits or was applied since the last tick, and no report has to be cleared."""
+        raft = self._replica.raft
+        has_reports = self._conditions.is_any_reported or raft.commits_stalled or self._waiting_since is not None
+        is_unchanged = self._applied_index == self._store.applied_index == raft.last_index
+        return is_unchanged and not has_reports and not self._replica.full
 
     def _is_blocked(self, now: float) -> bool:
         """Returns whether a writer has been stalled for `ALARM_SECONDS`, and no buffer absorbs that stall."""

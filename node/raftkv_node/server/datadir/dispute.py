@@ -106,6 +106,8 @@ class Dispute:
     @property
     def is_open(self) -> bool:
         """Whether members are known to hold different data, or rejected data."""
+        if not self.entries:
+            return False
         groups = self.groups()
         return len(groups) > 1 or any(rejected for _, rejected in groups)
 

@@ -54,6 +54,7 @@ class SpaceMonitor:
         """Consecutive heartbeat intervals in which this leader's commits depended on a full voter."""
         self._stranded_index = -1
         """The end of the log when a snapshot last did not fit."""
+        self._last_inputs: object = None
         self.gate: SpaceGate | None = None
         """The gate that writes must pass, or None while space is plentiful."""
         self.budget: Budget | None = None
@@ -73,6 +74,11 @@ class SpaceMonitor:
         log, reservation = self._replica.log, self._store.backend.reservation
         is_waiting = reservation.is_waiting or log.lacks_space
         self._meter.tick(now, is_waiting or self.gate is not None)
+        backend = self._store.backend
+        inputs = self._meter.readings, self._raft.last_index, backend.committed_index, backend.size_bytes
+        if inputs == self._last_inputs and not is_waiting and self._is_plentiful():
+            return  # Only a measurement or a write can reduce the budget.
+        self._last_inputs = inputs
         self._update_budget()
         budget, reading, gate = self.budget, self.reading, self._gate
         if budget is None or reading is None:
@@ -96,6 +102,13 @@ class SpaceMonitor:
         self.gate, self._replica.admit = (gate, gate.admit) if is_low else (None, None)
         self._quota.max_copy_bytes = max(budget.growth_bytes // 2, unit // 2)
         log.limit_segment_size(budget.segment_bytes)
+
+    def _is_plentiful(self) -> bool:
+        """Returns whether no member is known to lack space, and no count of ticks is running."""
+        volume = self._store.backend.reservation.volume
+        if self.gate is not None or self._blocked_ticks or self._quorum_ticks or self._dependent_ticks:
+            return False
+        return not self._raft.has_full_volume() and (volume is None or not volume.has_refused_snapshot)
 
     def _awaits_follower(self, budget: Budget) -> bool:
         """Returns whether this leader's writes wait for a slower member, which would otherwise require a snapshot.
