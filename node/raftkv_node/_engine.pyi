@@ -586,6 +586,9 @@ def lz4_compress(data: bytes) -> bytes:
 def lz4_decompress(compressed: bytes, max_bytes: int) -> bytes:
     """Reverses `lz4_compress`. Raises `ValueError` if the input is damaged or the result would exceed `max_bytes`."""
 
+def pwrite_pages(fd: int, data: bytes, offset: int) -> None:
+    """Writes all of `data` at `offset`, with one system call per page and without the GIL. Raises OSError."""
+
 def crc32c(data: bytes, seed: int = 0) -> int: ...
 def log_encode(
     records: Sequence[tuple[int, int, int, int, bytes]],

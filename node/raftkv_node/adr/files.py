@@ -17,7 +17,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from raftkv_node._engine import crc32c
+from raftkv_node._engine import crc32c, pwrite_pages
 from raftkv_node.adr.directory_guard import record_rename, require_directory
 from raftkv_node.adr.errors import Newer
 from raftkv_node.adr.free_space import usage_of
@@ -46,6 +46,14 @@ def may_retry(error: OSError) -> bool:
     return error.errno in RETRIED_ERRORS and not isinstance(error, SyncFailed)
 
 
+class PagedBytes(bytes):
+    """Data that `Files.pwrite` writes page by page, because many small writes will overwrite it.
+
+    Linux may cache one large write in one large folio. Each small write would then count as a write of that whole folio
+    in ``/proc/PID/io``.
+    """
+
+
 class Files:
     """File operations, implemented with system calls. File handles are file descriptors."""
 
@@ -60,6 +68,9 @@ class Files:
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
         """Writes all of `data` at `offset`."""
+        if isinstance(data, PagedBytes):
+            pwrite_pages(fd, data, offset)
+            return
         view = memoryview(data)
         while view:
             written = os.pwrite(fd, view, offset)

@@ -34,7 +34,7 @@ from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_s
 from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.device_reads import DeviceFile
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, Unusable, check_record_format
-from raftkv_node.adr.files import Files, is_directory, may_retry
+from raftkv_node.adr.files import Files, PagedBytes, is_directory, may_retry
 from raftkv_node.adr.held_files import MIN_HELD_SEGMENTS, HeldSegments, name_taken
 from raftkv_node.adr.manifest import seed_of
 from raftkv_node.adr.os_errors import is_repairable, with_path
@@ -440,7 +440,7 @@ class Segments:
         assert self._fd is not None
         self._zeros_to = end + self.zero_ahead_bytes
         try:
-            self._files.pwrite(self._fd, bytes(self.zero_ahead_bytes), end)
+            self._files.pwrite(self._fd, PagedBytes(self.zero_ahead_bytes), end)
         except OSError as error:
             if not may_retry(error):
                 raise

@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 from raftkv_node._engine import RingFull
 from raftkv_node.adr.errors import LogFailed, Refused
-from raftkv_node.adr.files import DirectorySyncFailed, Files, SyncFailed
+from raftkv_node.adr.files import DirectorySyncFailed, Files, PagedBytes, SyncFailed
 from raftkv_node.adr.log import (
     ALARM_FAILING,
     ALARM_FULL,
@@ -477,6 +477,40 @@ def test_flushes_in_disk_mode_seldom_grow_a_preallocated_segment_file(on_disk: M
     assert 1 <= grown <= log.durable_lsn // (16 << 10) + 1
     log.close(clean=False)
     assert_recovers(on_disk, 400)
+
+
+def write_calls() -> int:
+    """Returns the number of this thread's write system calls."""
+    return int(Path("/proc/thread-self/io").read_text().split("syscw:")[1].split()[0])
+
+
+def test_zeros_are_written_page_by_page(on_disk: Member) -> None:
+    """One large write would make /proc/PID/io count a large folio for each later flush."""
+    calls_by_size: dict[int, int] = {}
+
+    class CallCounter(Files):
+        def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
+            before = write_calls()
+            super().pwrite(fd, data, offset)
+            calls_by_size[len(data)] = write_calls() - before
+
+    log = open_log(on_disk, CallCounter(), zero_ahead_bytes=64 << 10)
+    append_durably(log, entries(1, 1, 3))
+    log.close(clean=False)
+    assert calls_by_size.pop(64 << 10) == 17, "the first and the last page are partial"
+    assert set(calls_by_size.values()) == {1}
+    assert_recovers(on_disk, 3)
+
+
+def test_a_paged_write_keeps_its_bounds_and_reports_the_error_number(tmp_path: Path) -> None:
+    files, path, data = Files(), tmp_path / "file", PagedBytes(bytes(range(251)) * 40)
+    path.write_bytes(b"x" * 20_000)
+    with path.open("r+b") as file:
+        files.pwrite(file.fileno(), data, 100)
+    assert path.read_bytes() == (b"x" * 100 + data).ljust(20_000, b"x")
+    with Path("/dev/full").open("wb") as full, pytest.raises(OSError) as raised:
+        files.pwrite(full.fileno(), data, 0)
+    assert (raised.value.errno, raised.value.strerror) == (errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 @pytest.mark.parametrize("clean", [True, False])

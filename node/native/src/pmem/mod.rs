@@ -12,6 +12,7 @@
 //!   an error instead of a signal.
 //! - [`index`] holds the resulting state: the location of each entry, and the latest hard state, configuration and
 //!   marks.
+//! - [`pages`] writes to a log file in pieces of one page.
 //!
 //! Entry payloads are opaque to this module.
 
@@ -22,6 +23,7 @@ pub mod fuzz;
 mod image;
 mod index;
 mod memory;
+mod pages;
 mod probe;
 mod record;
 mod recorder;
@@ -39,6 +41,7 @@ pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {
     m.add_function(wrap_pyfunction!(index::log_encode, m)?)?;
     m.add_function(wrap_pyfunction!(image::log_scan, m)?)?;
     m.add_function(wrap_pyfunction!(image::log_extract, m)?)?;
+    m.add_function(wrap_pyfunction!(pages::pwrite_pages, m)?)?;
     m.add_function(wrap_pyfunction!(probe::probe_map_sync, m)?)?;
     m.add_function(wrap_pyfunction!(probe::probe_dax, m)?)?;
     m.add_function(wrap_pyfunction!(probe::probe_flush, m)?)?;
