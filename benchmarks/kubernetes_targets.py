@@ -9,12 +9,13 @@ import statistics
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 
 import grpc
 from raftkv_node.bench import runner, workloads
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
-from raftkv_node.bench.workloads import LoadPlan
+from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks.api_server_mix import under_api_server
@@ -25,7 +26,9 @@ from benchmarks.stages import Figures, Wanted
 from benchmarks.target_types import Row, Stage, StageRows, plain
 
 _SHAPE = Shape(PREFIX, KEY_BYTES, VALUE_BYTES)
+_OTHER_TENANT = Shape(b"/other/", KEY_BYTES, VALUE_BYTES)
 _KEYS = 1_000
+_PAGE_KEYS = 500
 _LOAD_SECONDS = 4
 _IN_FLIGHT = 120
 _FOLLOWER_READS_PER_SECOND = 200
@@ -56,6 +59,14 @@ def _steady(cluster: Cluster, wanted: Wanted, target: Target, plan: LoadPlan, ra
 def _follower_read(cluster: Cluster, wanted: Wanted) -> Figures:
     plan, followers = workloads.read(serializable=False, limit=1), cluster.target_of(*cluster.followers())
     return _steady(cluster, wanted, followers, plan, _FOLLOWER_READS_PER_SECOND, "range")
+
+
+def _cached_gets(updates: int, gets: int, other_puts: int, cluster: Cluster, wanted: Wanted) -> Figures:
+    """Measures the gets that three API servers serve from their watch caches. The numbers are the mix's weights."""
+    others = [workloads.other_tenant_operation(_OTHER_TENANT, other_puts)] if other_puts else []
+    watchers = Watchers(3, 3, like_api_servers=True)
+    plan = workloads.kubernetes((0, updates, gets), _PAGE_KEYS, watchers, cached_gets=True, others=others)
+    return _steady(cluster, wanted, cluster.target(), plan, _CACHED_REQUESTS_PER_SECOND, "cached get")
 
 
 @contextmanager
@@ -109,6 +120,8 @@ def _resume_watches(cluster: Cluster, wanted: Wanted) -> Figures:
 
 _READS: dict[str, Callable[[Cluster, Wanted], Figures]] = {
     "follower-read": _follower_read,
+    "cached-get": partial(_cached_gets, 50, 50, 0),
+    "cached-get-tenant": partial(_cached_gets, 20, 40, 40),
 }
 
 
@@ -132,7 +145,7 @@ _server = StageRows("api-server", "disk-kubeadm", "etcd-kubeadm")
 def _rows(name: str, title: str, cpu_unit: str, cpu_target: float, latency_target: float) -> list[Row]:
     figures = (
         (f"{name}-cpu", f"{title}: CPU of all members per request", cpu_unit, cpu_target),
-        (f"{name}-mean", "the same: mean latency", "ms", latency_target),
+        (f"{name}-mean", "the same: mean latency, without the writes", "ms", latency_target),
     )
     return [
         Row(figure, text, "api-requests", figure, unit, "disk-3", "etcd-3", target)
@@ -146,6 +159,8 @@ KUBERNETES_GROUPS: dict[str, list[Row]] = {
         _server.ratio("mix", "kube-apiserver with the load of 1,000 nodes: CPU of all members per second", "ms", 0.95),
         _server("mix-writes", "the same: writes/s", "/s"),
         *_rows("follower-read", "200 linearizable reads/s on the followers", "us", 1.3, 1.3),
+        *_rows("cached-get", "250 gets/s from a watch cache, and 250 updates/s", "us", 1.0, 1.3),
+        *_rows("cached-get-tenant", "200 such gets/s, 100 updates/s and 200 puts/s of another tenant", "us", 1.0, 1.3),
         *_rows("quiet-resume", "a watch of a quiet prefix, 20,000 revisions behind", "ms", 0.5, 0.5),
         *_rows("busy-replay", "a watch that replays those 20,000 revisions with prev_kv", "ms", 1.3, 1.3),
     ]
