@@ -14,13 +14,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any
 
+import pytest
 import yaml
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.services.large_deletions import DELETION_EXCEEDS_MEMORY
 
 from tests.deployment.cluster.helpers import condition
 from tests.deployment.cluster.setup import NAMESPACE
 from tests.deployment.cluster.shell import Workstation
-from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, member_pods, metrics_of, service_address
+from tests.deployment.e2e.kube import CLIENT_PORT, Kubectl, ScenarioError, member_pods, metrics_of, service_address
 from tests.deployment.e2e.secure_clients import client_of, secret_data
 from tests.deployment.e2e.trials import RECOVERY_SECONDS, Trial
 from tests.support import procedures
@@ -33,7 +35,7 @@ LIMIT = "256Mi"
 HISTORY_BYTES_PER_SECOND = 1_000_000
 CONNECTIONS = 6500
 WATCHERS = 500
-DELETED_PREFIX, DELETED_KEYS = "/fill/0000", 100_000
+DELETED_KEYS = 10 * loads.DELETED_KEYS
 
 
 class Demo:
@@ -74,12 +76,13 @@ class Demo:
             assert time.monotonic() < end, self.trial.diagnostics()
             time.sleep(1)
             keys = loads.fill(self.kv, keys)
+        print(f"the memory is full at key {keys}: {self.metric('raftkv_memory_used_bytes')} bytes are used")
         self.trial.wait("the alarm", lambda: condition(self.trial, "Ready")["reason"] == "MemoryFull")
         assert self.trial.status()["remedy"]["action"] == "RaiseMemory"
         return keys
 
     def wait_until_ready(self) -> None:
-        self.trial.wait("a ready cluster", lambda: condition(self.trial, "Ready")["status"] == "True")
+        self.trial.wait("a ready cluster", self.trial.matches_spec)
         self.trial.wait_for_writes()
 
 
@@ -97,7 +100,9 @@ def history_is_compacted_and_no_write_is_rejected(demo: Demo) -> None:
 def connections_are_rejected_and_a_new_operator_gets_in(demo: Demo) -> None:
     with ExitStack() as stack, demo.lasting():
         for address in demo.addresses():
-            assert sum(loads.connect(stack, address, demo.tls) is not None for _ in range(CONNECTIONS)) < CONNECTIONS
+            accepted = sum(loads.connect(stack, address, demo.tls) is not None for _ in range(CONNECTIONS))
+            print(f"{address} accepted {accepted} connections")
+            assert 1000 < accepted < CONNECTIONS
         assert all(demo.metric("raftkv_connections_turned_away_total"))
         demo.trial.kubectl.everywhere("delete", "pod", f"--namespace={NAMESPACE}", "--all")
         demo.trial.patch({"quotas": [{"prefix": "/unused/", "maxKeys": 9}]})
@@ -124,15 +129,25 @@ def keys_raise_the_alarm_and_both_remedies_work(demo: Demo) -> None:
     with demo.lasting():
         keys = demo.fill_memory(0)
     with demo.workstation.connected_to(demo.trial.leader()):
-        demo.workstation.run(delete, {"/old/": DELETED_PREFIX})
-        demo.workstation.run(f"{compact} || true")  # `whenFull` may have compacted already.
+        with pytest.raises(ScenarioError, match=DELETION_EXCEEDS_MEMORY.message):
+            demo.workstation.run(delete, {"/old/": loads.PREFIX.decode()})
+        for first in range(0, DELETED_KEYS, loads.DELETED_KEYS):
+            demo.workstation.run(delete, {"/old/": loads.key(first, 0).decode().removesuffix("0000")})
+        try:
+            demo.workstation.run(compact)
+        except ScenarioError as error:  # `whenFull` may have compacted at the same revision.
+            assert "required revision has been compacted" in str(error)
         demo.trial.wait("the end of the alarm", lambda: "NOSPACE" not in demo.workstation.run(alarms))
     demo.wait_until_ready()
     keys = demo.fill_memory(keys)
-    demo.check_no_restart()
-    pods = demo.trial.pods()
+    old_pods = set(demo.trial.pods().values())
+
+    def are_pods_replaced() -> bool:
+        demo.check_no_restart()  # A new pod does not report that its predecessor was killed.
+        return old_pods.isdisjoint(demo.trial.pods().values())
+
     demo.workstation.run(raise_limit)
-    demo.trial.wait("new pods", lambda: not set(pods.values()) & set(demo.trial.pods().values()))
+    demo.trial.wait("new pods", are_pods_replaced)
     demo.wait_until_ready()
     demo.check_no_restart()
     assert loads.count(demo.kv, DELETED_KEYS, keys) == keys - DELETED_KEYS
