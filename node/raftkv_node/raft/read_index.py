@@ -34,6 +34,7 @@ class ReadIndex(Snapshots):
         """Confirms the reads of this turn, or forwards them to the leader."""
         if self.role is LEADER:
             if self._reads.unsealed and self._may_serve_reads():
+                self._mark_senders_eager()
                 self._answer_reads_confirmed_by_senders()
                 if self._reads.unsealed:
                     self._start_read_round()
@@ -48,6 +49,15 @@ class ReadIndex(Snapshots):
         Until then, its commit index may be behind writes that were already acknowledged to clients.
         """
         return self._own_term_committed()
+
+    def _mark_senders_eager(self) -> None:
+        """Sends the commit index in this turn to each member that holds a read until it has applied that index.
+
+        This waits for the end of the turn, because an acknowledgement that follows the request can clear the mark.
+        """
+        for request in self._reads.unsealed:
+            if request.origin != NO_MEMBER and request.origin in self._progress:
+                self._progress[request.origin].eager = True
 
     def _answer_reads_confirmed_by_senders(self) -> None:
         """Answers the forwarded reads that need no round, and leaves the others unsealed."""
@@ -118,9 +128,6 @@ class ReadIndex(Snapshots):
         if self.role is LEADER and self._reads.count < self.config.max_pending_reads:
             self._reads.unsealed.append(ReadRequest(message.sender, message.sequence, b""))
             self._flush_needed = True
-            progress = self._progress.get(message.sender)
-            if progress is not None:
-                progress.eager = True  # The sender holds the read until it has applied the read index.
 
     def _handle_read_index_response(self, message: Message) -> None:
         for context in self._forwarded_reads.answered(message.sequence):
