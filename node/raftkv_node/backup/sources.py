@@ -27,7 +27,8 @@ _ETCD_DATA_DIR = (
 )
 _GAP = (
     "{place} lacks its newest state, because files of its log are missing after revision {revision}. To continue "
-    "without the later writes, request that revision: --to-revision={revision}, or revision: {revision} in a manifest"
+    "without the later writes, request that revision. For a restore, set --to-revision={revision}, or "
+    "revision: {revision} in the manifest"
 )
 
 
@@ -83,7 +84,7 @@ def open_source(
         storage = open_archive(place, keys)
         found = catalogue.read(storage)
         with restored(storage, point, found=found) as state:
-            if point == Point() and found.has_gap():
+            if point == Point() and state.index < found.reached_index:
                 raise Damaged(_GAP.format(place=storage.place, revision=state.revision))
             warn_if_disputed(state.is_disputed)
             yield state

@@ -168,6 +168,12 @@ class Catalogue:
         return max(files, key=lambda file: file.index, default=None)
 
     @property
+    def reached_index(self) -> int:
+        """The last entry that the archive is known to have held, whether or not it can be restored."""
+        last = self.last()
+        return max(self.complete[0], last.index if last else 0)
+
+    @property
     def highest_revision(self) -> int:
         """The highest revision that any file names, whether or not it can be restored."""
         return max((file.revision for files in (self.bases, self.segments) for file in files), default=0)
@@ -207,9 +213,8 @@ class Catalogue:
 
     def has_gap(self) -> bool:
         """Returns whether the archive reached an entry that it cannot restore, because files are missing."""
-        last, chain = self.last(), self.newest()
-        reached_index = max(self.complete[0], last.index if last else 0)
-        return chain.index < reached_index if chain else bool(last or reached_index)
+        chain = self.newest()
+        return chain.index < self.reached_index if chain else self.reached_index > 0
 
     def chains(self) -> list[Chain]:
         """Returns the restorable chains. Of consecutive chains that end at the same entry, only the oldest is
