@@ -305,7 +305,7 @@ test-upgrade: compiled releases
 ## Migrate live clusters between etcd and RaftKV under load and crashes.
 ## ETCD=BINARY
 test-moves: venv
-	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/interop/moves
+	LONG=1 MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/interop/moves
 
 ## Trigger each alert under a real Prometheus, and check the dashboards' values under faults.
 ## ONLY=NAME,...

@@ -104,7 +104,7 @@ class Sites:
         return "raftkv_follow_source_accepts_writes 1.0" in page
 
     def cut(self):
-        self.follower.kill()  # It would retry the source for ten seconds before it notices the promotion.
+        self.follower.kill()  # It would retry the source for up to a minute before it notices the promotion.
         for link in self.links:
             link.cut()
 
@@ -237,8 +237,10 @@ def test_the_replica_cluster_learns_whether_the_source_is_misconfigured_or_unrea
 def test_a_new_cluster_with_the_id_of_the_lost_source_takes_over_again(tmp_path):
     with sites(tmp_path) as both:
         old_id = both.source.range().header.cluster_id
+        both.cut()
         both.first.kill_all()
         both.promote()
+        both.reconnect()
         both.follower.wait_for("watching for the source")
         shutil.rmtree(both.first.members[0].data_dir)
         both.first.start()
