@@ -11,8 +11,8 @@ from raftkv_node.follow.lost_source import LostSource
 from raftkv_node.follow.outage import MAX_RETURN_SECONDS, Process, doubt_outage, read_process
 from raftkv_node.follow.promotion import promote
 from raftkv_node.follow.target import FOLLOWING, Target
-from raftkv_node.pb.admin_pb2 import FollowState
-from raftkv_node.remote.client import Remote, RemoteError, Unreachable
+from raftkv_node.pb.admin_pb2 import FollowState, FormerSource
+from raftkv_node.remote.client import Access, Remote, RemoteError, Unreachable
 
 from tests.support.client.secure import secure_cluster
 from tests.support.engine.certificates import CertificateAuthority
@@ -41,6 +41,19 @@ RECENTLY, EARLY = NOW - 5, NOW - MAX_RETURN_SECONDS - 1
 def test_only_a_majority_that_was_down_from_the_promotion_until_recently_proves_an_outage(members, doubt, is_final):
     found = doubt_outage([Process(*member) for member in members], {1, 2, 3}, PROMOTED_AT, NOW)
     assert found is None if not doubt else doubt in found.text and found.is_final == is_final
+
+
+def test_the_members_behind_one_address_prove_an_outage_over_several_checks(monkeypatch):
+    processes = (Process(member, time.time(), DOWN) for member in (1, 1, 2))
+    monkeypatch.setattr("raftkv_node.follow.lost_source.read_process", lambda *_: next(processes))
+    target = Mock(
+        state=FollowState(position=bytes(12), former_source={"promoted_unix_milliseconds": 1000 * PROMOTED_AT})
+    )
+    source = Mock(call=lambda *_: Mock(members=[Mock(ID=member, isLearner=False) for member in (1, 2, 3)]))
+    watcher = LostSource(Access("source", ("http://127.0.0.1:1",)), target, Mock())
+    for _ in range(3):
+        watcher._decide(source)
+    target.record_former_source.assert_called_once_with(state=FormerSource.FENCED)
 
 
 @pytest.mark.slow

@@ -46,10 +46,10 @@ def run_node(node: Node, logger: Logger, pending_signals: Sequence[int]) -> int:
         HugePages(logger, node.metrics).start()
     try:
         with logger.muting_background_on_failure(), _saving_files_on_failure(node, logger):
-            readiness, last_alive = Readiness(node, logger, monotonic()), LastAlive(node.config.data_dir)
+            readiness, last_alive = Readiness(node, logger, monotonic()), LastAlive(node.config.data_dir, logger)
             while not node.stopping:
                 if not last_alive.is_started and node.member is not None:
-                    node.metrics.previous_stop_unix_seconds = last_alive.start()
+                    node.metrics.previous_stop_unix_seconds = last_alive.start(node.member.recorded_feature_level)
                 node.turn()
                 now = monotonic()
                 if not readiness.is_announced:
