@@ -13,12 +13,15 @@ import math
 import threading
 from bisect import bisect_right
 from operator import attrgetter
+from typing import Final
 
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.encoding import main_of
 
 first_revision = attrgetter("first")
 Chunks = list[Chunk]
+MIN_RECORD_BYTES: Final = 320
+"""Memory of a small record until it is committed. Range deletions produce such records faster than they are stored."""
 
 
 def find(chunks: Chunks, rid: bytes) -> bytes | None:
@@ -82,9 +85,9 @@ class CommitQueue:
         """The size that limits the queue: that of its records, or half that of its log entries if this is larger.
 
         A restart loads all these entries, even those that store nothing, such as a transaction whose comparison failed.
-        They count half, so that ordinary writes can fill the whole buffer.
+        They count half, so that ordinary writes can fill the whole buffer. A small record counts as `MIN_RECORD_BYTES`.
         """
-        record_bytes = self.added_bytes - self.committed_bytes
+        record_bytes = max(self.added_bytes - self.committed_bytes, MIN_RECORD_BYTES * self.queued_records)
         entry_bytes = (self._added_entry_bytes - self._committed_entry_bytes) // 2
         return record_bytes if record_bytes > entry_bytes else entry_bytes
 

@@ -94,6 +94,14 @@ def test_d34_the_deletion_of_a_large_lease_is_reserved_until_its_keys_are_detach
         assert reserved_bytes(restarted.store) == 0
 
 
+def test_d34_uncommitted_deletions_count_against_the_buffer_by_their_memory(driver):
+    put_keys(driver, 500)
+    driver.delete(b"0", b"1")
+    assert driver.store.backend.queue.backlog_bytes >= deletion_bytes(500, 0)
+    driver.commit()
+    assert driver.store.backend.queue.backlog_bytes == 0
+
+
 def test_opening_stops_once_the_index_exceeds_its_limit(tmp_path):
     driver = Driver(tmp_path)
     put_keys(driver, 2000)
