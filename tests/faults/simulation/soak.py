@@ -50,7 +50,7 @@ MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
 """Failures that are not shrunk, because a replay would kill or hang this process."""
 PROGRESS_SECONDS = 30
-WORLD_EVERY = {"combined": 3, "restored": 7}
+WORLD_EVERY = {"combined": 3, "restored": 7, "stranded": 11}
 """Seeds that are a multiple of such a number run that world. The numbers are coprime with each other and with
 `len(TURNS)`, so every shape keeps its share."""
 LONG_FORM_RUNS = 60

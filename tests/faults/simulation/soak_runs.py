@@ -26,13 +26,14 @@ RUN_SECONDS = 600
 """A run that takes this long counts as hung. Most take two seconds."""
 WORLDS: dict[str, type[MemberWorld]] = {
     "member": MemberWorld,
+    "stranded": MemberWorld,
     "hard": HardwareWorld,
     "combined": CombinedWorld,
     "restored": RestoredWorld,
 }
 TURNS: tuple[tuple[str, Callable[[random.Random], Setup]], ...] = (
     *(("hard", shape) for shape in (losses, losses, losses, failing_disks, failing_disks, zones)),
-    *(("member", shape) for shape in (*SHAPES, stranded_pairs)),
+    *(("member", shape) for shape in SHAPES),
 )
 """The shapes through which seeds rotate. The lossy shape is the most frequent, because it meets most goals."""
 GOALS = (
@@ -123,9 +124,8 @@ class Outcome:
 
 def run_of(seed: int, only_world: str = "") -> Run:
     """Returns the run of a seed. Consecutive seeds alternate between the shapes of `only_world`, or of `TURNS`."""
-    turns = [
-        turn for turn in (*TURNS, ("combined", combined), ("restored", restores)) if turn[0] == only_world
-    ] or TURNS
+    others = (("combined", combined), ("restored", restores), ("stranded", stranded_pairs))
+    turns = [turn for turn in (*TURNS, *others) if turn[0] == only_world] or TURNS
     world, shape = turns[seed % len(turns)]
     rng = random.Random(seed ^ 0x50AC)
     setup = shape(rng)
