@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from raftkv_node import compiled
+from raftkv_node.store.backend.commit_queue import MIN_RECORD_BYTES
 from raftkv_node.store.mvcc.state import Mvcc
 
 _IS_COMPILED: Final = compiled("raftkv_node.store.mvcc.entry")
@@ -20,8 +21,6 @@ RESERVE_BYTES: Final = 64 if _IS_COMPILED else 96
 LEASE_BYTES: Final = 450
 """A lease, including the deadline that a member adds when it becomes the leader."""
 ATTACHED_KEY_BYTES: Final = 150
-TOMBSTONE_BYTES: Final = 320
-"""Memory of a key's deletion until it is committed, without the key."""
 KEY_COPIES: Final = 2
 """The commit queue and LMDB's transaction each hold a deleted key."""
 
@@ -41,7 +40,7 @@ class IndexTooLarge(Exception):
 
 def deletion_bytes(keys: int, key_bytes: int) -> int:
     """Returns the memory that one entry needs to delete keys whose total length is `key_bytes`."""
-    return TOMBSTONE_BYTES * keys + KEY_COPIES * key_bytes
+    return MIN_RECORD_BYTES * keys + KEY_COPIES * key_bytes
 
 
 def estimate(mvcc: Mvcc) -> IndexMemory:
