@@ -101,6 +101,13 @@ class RestoredChecks(MemberChecks):
         self.first_revision = self.model.compacted = revision
         self.model.history = StatesFrom(revision, self.backup_state)  # type: ignore[assignment]
 
+    def state(self, node: MemberNode) -> None:
+        store = node.member.store
+        if store.applied_index:
+            super().state(node)
+        else:  # An added member is empty until it receives the backup's state in a snapshot.
+            self.require("STATE_MACHINE_SAFETY", store.revision == 1, f"{node.id} has data without an entry")
+
     def contents(self, who: str, found: rpc_pb2.RangeResponse, revision: int, key: bytes, end: bytes) -> None:
         if revision > BACKUP_REVISION:
             super().contents(who, found, revision, key, end)

@@ -38,6 +38,12 @@ def test_fixed_seeds_violate_no_invariant_and_interrupt_the_agreement() -> None:
         assert counts[event], f"{event} never happened: {counts}"
 
 
+@pytest.mark.long
+def test_an_added_member_is_compared_with_the_backup_only_after_its_snapshot() -> None:
+    outcome = play(run_of(188138282318, "restored"))
+    assert not outcome.rule, outcome.text
+
+
 def test_the_soak_runs_restored_clusters() -> None:
     assert "restored" in {run.world for run in soak.Supply(range(10), float("inf"), 10)}
 
