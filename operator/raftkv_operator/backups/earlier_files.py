@@ -1,4 +1,4 @@
-"""Searches a schedule's directory for the files of an earlier cluster, if its cluster started empty. Pure.
+"""Searches a schedule's directory for the files of an earlier cluster, if its cluster started without them. Pure.
 
 One pod lists the directory, once for each cluster ID and location. ``status.earlierFiles`` keeps the result, and a
 finding is copied to the cluster (``api.earlier_data``).
@@ -41,7 +41,7 @@ class Search:
 
 def search(schedule: Object, to: BackupLocation, cluster: Cluster | None, pod: Object | None, now: datetime) -> Search:
     """Returns the state of a schedule's search. ``pod`` is the pod that has the name of the search pod, if any."""
-    if cluster is None or not cluster.may_be_empty_by_mistake:
+    if cluster is None or not (cluster.may_be_empty_by_mistake or cluster.unconfirmed_copy_of):
         return Search(write=_delete(schedule, pod), is_pending=cluster is not None and not cluster.opened)
     subject: ScheduleEarlierFilesStatus = {
         "clusterID": cluster.cluster_id,
@@ -58,16 +58,25 @@ def search(schedule: Object, to: BackupLocation, cluster: Cluster | None, pod: O
     is_current = desired["metadata"]["annotations"].items() <= (pod["metadata"].get("annotations") or {}).items()
     listed = attempt.result(pod).get("clusters")
     if is_current and isinstance(listed, list):
-        # The most recent cluster may have started empty by mistake too.
-        others = (item for item in listed if item["cluster_id"] != cluster.cluster_id)
-        earlier: Object = max(others, key=lambda item: item["revision"], default={})
-        if not earlier and (namesakes := attempt.result(pod).get("other_namespaces")):
-            earlier = namesakes[0]
+        earlier = _earlier_cluster(cluster, listed, attempt.result(pod).get("other_namespaces") or [])
+        if "namespace" in earlier:
             subject["namespace"] = earlier["namespace"]
         return _report({**subject, "newest": earlier.get("name", ""), "time": earlier.get("time", "")}, to, cluster)
     expired = now - (parse_time(pod["metadata"]["creationTimestamp"]) or now) >= RETRY_AFTER
     error = attempt.failure(pod) if attempt.finished(pod) else blocked_reason(pod.get("status") or {})
     return Search(write=_delete(schedule, pod) if expired or not is_current else None, is_pending=True, error=error)
+
+
+def _earlier_cluster(cluster: Cluster, own: list[Object], namesakes: list[Object]) -> Object:
+    """Returns the listed history that the cluster may lack by mistake, or an empty object."""
+    # The most recent cluster may have started empty by mistake too.
+    others = (item for item in own if item["cluster_id"] != cluster.cluster_id)
+    earlier: Object = max(others, key=lambda item: item["revision"], default={})
+    if not cluster.unconfirmed_copy_of:
+        return earlier or next(iter(namesakes), {})
+    # The restore has itself compared the two histories if they share the directory.
+    owners = {f"{item['namespace']}/{cluster.names.cluster}" for item in namesakes}
+    return {} if cluster.unconfirmed_copy_of in owners else earlier
 
 
 def _report(
@@ -78,7 +87,7 @@ def _report(
         return Search(status, write=cleanup)
     path = "/".join(filter(None, (to.path, cluster.names.cluster, status["newest"])))
     source = replace(to, path=path, encrypt_to=TO_KEY)
-    found = EarlierData(cluster.cluster_id, source, status["time"], status.get("namespace", ""))
+    found = EarlierData(cluster.cluster_id, source, status["time"], status.get("namespace", ""), cluster.unconfirmed_copy_of)
     # The first finding stays, so that two schedules do not overwrite each other's.
     known = EarlierData.parse(cluster.annotations.get(ANNOTATION_EARLIER_DATA, ""))
     if known is not None and known.cluster_id == found.cluster_id:

@@ -1,4 +1,4 @@
-"""Reports an empty new cluster for which a schedule or a restore has found the backups of an earlier cluster (M3)."""
+"""Reports a new cluster for which a schedule or a restore has found the backups of an earlier cluster (M3)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def unconfirmed(view: ClusterView) -> Stall | None:
     found = EarlierData.parse(annotations.get(ANNOTATION_EARLIER_DATA, ""))
     if found is None or found.cluster_id != hex_id(identity.cluster_id):
         return None
-    if not started_empty(view.spec, identity) or is_afresh(view.spec, identity, annotations):
+    if not (found.copy_of or started_empty(view.spec, identity)) or is_afresh(view.spec, identity, annotations):
         return None
     return Stall(
         REASON, found.problem(observed.namespace, observed.name), found.remedy(observed.namespace, observed.name)

@@ -155,6 +155,24 @@ def _empty_beside_earlier_data():
     return world, found
 
 
+def test_the_remedy_for_a_leftover_owner_restores_the_clusters_own_data():
+    world = _in_another_namespace()
+    spec = manifest(restore={"from": STANDING["restore"]["from"], "owner": {"namespace": "shop", "name": "demo"}})
+    world.apply(spec)
+    world.settle()
+    source = BackupLocation(bucket="backups", path="own/demo/archive-1")
+    world.backups.places.add(source.place())
+    copy_of = Cluster.read(world.cluster).unconfirmed_copy_of
+    found = EarlierData(world.status["clusterID"], source, "2026-12-22T10:00:00Z", copy_of=copy_of)
+    world.cluster["metadata"]["annotations"] = {ANNOTATION_EARLIER_DATA: found.encode()}
+    run_passes(world, 3)
+    assert "was restored from the backups of shop/demo" in world.condition("Stalled")["message"]
+    world.apply(spec | json.loads(shlex.split(world.status["remedy"]["command"])[-1])["spec"])
+    world.settle()
+    assert world.status["identity"]["origin"] == source.place() and world.condition("Stalled")["status"] == "False"
+    assert not Cluster.read(world.cluster).unconfirmed_copy_of
+
+
 def test_the_remedy_for_an_empty_start_restores_the_earlier_data():
     world, found = _empty_beside_earlier_data()
     command = found.remedy("default", "demo").command
