@@ -87,7 +87,9 @@ def _report(
         return Search(status, write=cleanup)
     path = "/".join(filter(None, (to.path, cluster.names.cluster, status["newest"])))
     source = replace(to, path=path, encrypt_to=TO_KEY)
-    found = EarlierData(cluster.cluster_id, source, status["time"], status.get("namespace", ""), cluster.unconfirmed_copy_of)
+    found = EarlierData(
+        cluster.cluster_id, source, status["time"], status.get("namespace", ""), cluster.unconfirmed_copy_of
+    )
     # The first finding stays, so that two schedules do not overwrite each other's.
     known = EarlierData.parse(cluster.annotations.get(ANNOTATION_EARLIER_DATA, ""))
     if known is not None and known.cluster_id == found.cluster_id:

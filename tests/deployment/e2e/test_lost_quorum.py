@@ -162,7 +162,7 @@ def test_disks_copied_to_another_namespace_become_a_separate_cluster(hosts: Kube
 
 
 def test_a_disk_copied_under_another_name_bootstraps_a_separate_cluster(hosts: Kubectl) -> None:
-    """Follows docs/restore.md: one claim is copied with a new name and labels, and the copy's spec requests recovery."""
+    """Follows docs/restore.md: one claim is copied with a new name and labels, and its spec requests recovery."""
     original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
     original.create()
     history, old = written(original), original.status()["clusterID"]
