@@ -13,6 +13,8 @@ from raftkv_node.server.metrics.counters import GRPC_CODES
 from raftkv_node.server.runtime.conditions import (
     CANNOT_FOLLOW,
     CATCH_UP_PENDING,
+    INITIAL_CHECK_PENDING,
+    REPLAY_PENDING,
     SAVING_FILES,
     WRITE_NOT_ACCEPTED,
     Condition,
@@ -112,6 +114,13 @@ def _lacks_space(failure: Failure, epoch: Epoch, full: InjectedFault, faults: Se
     return failure.invoked < until and (lacks_quorum or is_local)
 
 
+def _has_released(member: ChaosMember, faults: Sequence[InjectedFault]) -> bool:
+    """Returns whether a member has logged that it lags behind a working quorum, and one of the faults explains that."""
+    log = member.log_text()
+    cannot_follow = Condition.LEFT_BEHIND.value.meaning in log and any(one.kind in REPLICATION_KINDS for one in faults)
+    return cannot_follow or (bool(faults) and Condition.CATCHING_UP.value.meaning in log)
+
+
 def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] | None) -> str | None:
     """Returns the cause of a failure, or None if the cluster should have served the call.
 
@@ -128,6 +137,9 @@ def explanation(failure: Failure, epoch: Epoch, faults: Sequence[InjectedFault] 
     stops = [one for one in earlier if one.kind is Kind.TERMINATE and failure.member.name in one.members]
     if message == WRITE_NOT_ACCEPTED.message and any(failure.invoked < (one.ended or math.inf) for one in stops):
         return "member that is shutting down"
+    # A starting member holds calls until it releases its clients. It then still names its start as the cause.
+    if message in (INITIAL_CHECK_PENDING.message, REPLAY_PENDING.message) and _has_released(failure.member, earlier):
+        return "starting member that releases its clients"
     is_refused = message in (CATCH_UP_PENDING.message, WRITE_NOT_ACCEPTED.message)
     if is_refused and earlier and Condition.CATCHING_UP.value.meaning in failure.member.log_text():
         return "member that is catching up"
