@@ -1,6 +1,7 @@
 """The ownership of credential Secrets."""
 
 import asyncio
+from datetime import timedelta
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec, Names
@@ -56,6 +57,16 @@ def read(changes):
 def test_a_secret_is_inherited_only_with_its_disks_or_in_its_own_namespace(changes, expected):
     view = read(changes)
     assert [name for name in ("controlled", "inherited", "adoptable") if getattr(view, name)] == expected
+
+
+@cases({"own": ({"ownerReferences": [CLUSTER]}, False), "waits for its adoption": (RESTORED, True)})
+def test_a_secret_that_the_user_must_change_is_polled_like_a_supplied_one(changes, expected):
+    world, names = World(), Names("default", "demo")
+    world.store(SECRETS, {"metadata": changed({"name": names.user_secret("root"), "labels": LABELS}, changes)})
+    reader = SecretReader(world.kube, names)
+    asyncio.run(reader.read(ClusterSpec.parse({"replicas": 1}), {"metadata": {"uid": UID}}, [], NOW))
+    world.touch(world.get(SECRETS, names.user_secret("root")))
+    assert asyncio.run(reader.changed(NOW + timedelta(seconds=20))) == expected
 
 
 def test_claims_are_separated_from_the_other_owners():
