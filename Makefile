@@ -388,7 +388,7 @@ kubernetes: venv
 
 ## Test the CRDs' rules, the admission policies and the charts on the Kubernetes binaries on PATH.
 ## KUBERNETES=1.30.3 downloads that version from conda-forge instead.
-test-kubernetes-version: venv
+test-api-server: venv
 	$(if $(KUBERNETES),bin=$$($(BIN)/python -c 'from tools.conda import installed; print(installed("kubernetes-server=$(KUBERNETES)"))') && PATH=$$bin:$$PATH &&) \
 	  kube-apiserver --version && $(PYTEST) \
 	  $(patsubst %,tests/interop/control_plane/test_%.py,manifests omitted_fields deletion_protection chart_policies) \

@@ -37,4 +37,4 @@ jobs:
             chmod +x "$name"
           done
           echo "$PWD" >>"$GITHUB_PATH"
-      - run: make test-kubernetes-version
+      - run: make test-api-server
