@@ -180,7 +180,9 @@ class CombinedNode(LeaseNode):
             self.world.later(self, 1, 1, self.tick)
         if self.member.snapshot_receiver.in_progress:
             self.reloaded_at = self.world.now
-        if self.member.store.exceeds_quota(self.member.store.quota_bytes // 2):
+        # The values that proposed entries copy already count toward the quota.
+        store, copied_bytes = self.member.store, self.member.writes.copied_bytes_in_flight()
+        if store.exceeds_quota(store.quota_bytes // 2 + copied_bytes):
             self.world.was_near_quota = True
         self.engine.inbox = self.node._poll()
         if self.engine.inbox or self.workers.done or not self.engine.timeout_seconds:
