@@ -160,7 +160,8 @@ def test_a_reverted_edit_leaves_only_a_user_that_the_last_pass_added(passes: int
     users, roles = set(world.accounts.users), set(world.accounts.roles)
     _edit(world, auth={"roles": ROLES, "users": [{"name": f"u{number}"} for number in range(5)]})
     _run(world, passes)
-    last_write = world.writes[-1]
+    # The pass that adds a user also requires its password.
+    last_write = world.writes[-2 if "SetPasswordOnly" in world.writes[-1] else -1]
     _edit(world, auth={"users": []})
     world.settle()
     assert len(set(world.accounts.users) - users) <= ("UserAdd" in last_write)
