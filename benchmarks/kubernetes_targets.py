@@ -155,13 +155,13 @@ def _rows(name: str, title: str, cpu_unit: str, cpu_target: float, latency_targe
 
 KUBERNETES_GROUPS: dict[str, list[Row]] = {
     "kubernetes": [
-        _server.ratio("idle", "an idle kube-apiserver: CPU of all members per second", "ms", 1.6),
+        _server.ratio("idle", "an idle kube-apiserver: CPU of all members per second", "ms", 1.1),
         _server.ratio("mix", "kube-apiserver with the load of 1,000 nodes: CPU of all members per second", "ms", 0.95),
         _server("mix-writes", "the same: writes/s", "/s"),
-        *_rows("follower-read", "200 linearizable reads/s on the followers", "us", 1.3, 1.3),
-        *_rows("cached-get", "250 gets/s from a watch cache, and 250 updates/s", "us", 1.0, 1.3),
+        *_rows("follower-read", "200 linearizable reads/s on the followers", "us", 0.9, 1.0),
+        *_rows("cached-get", "250 gets/s from a watch cache, and 250 updates/s", "us", 1.0, 1.0),
         *_rows("cached-get-tenant", "200 such gets/s, 100 updates/s and 200 puts/s of another tenant", "us", 1.0, 1.3),
-        *_rows("quiet-resume", "a watch of a quiet prefix, 20,000 revisions behind", "ms", 0.5, 0.5),
-        *_rows("busy-replay", "a watch that replays those 20,000 revisions with prev_kv", "ms", 1.3, 1.3),
+        *_rows("quiet-resume", "a watch of a quiet prefix, 20,000 revisions behind", "ms", 0.3, 0.18),
+        *_rows("busy-replay", "a watch that replays those 20,000 revisions with prev_kv", "ms", 0.7, 0.3),
     ]
 }

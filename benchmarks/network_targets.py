@@ -29,9 +29,9 @@ _MIN_FLUSH_SHARE = 0.95
 _FLUSH_TOLERANCE = 1.5
 
 _VOLUMES = {
-    "network-2ms": ("2 ms per write", Model(2), (1.2, 0.7, 0.5)),
-    "network-5ms": ("5 ms per write", Model(5), (0.9, 0.6, 0.5)),
-    "network-capped": ("2 ms per write, at most 200 writes/s", Model(2, 200), (0.9, 0.6, 0.5)),
+    "network-2ms": ("2 ms per write", Model(2), (1.2, 0.7, 0.4)),
+    "network-5ms": ("5 ms per write", Model(5), (0.9, 0.5, 0.4)),
+    "network-capped": ("2 ms per write, at most 200 writes/s", Model(2, 200), (0.6, 0.5, 0.4)),
 }
 """The title and the model of each stage, and its targets for the mean latency at `_RATES`."""
 
