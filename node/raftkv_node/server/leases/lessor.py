@@ -332,7 +332,9 @@ class Lessor:
             self._pending_renewals.pop(0)[1](None)
         if not leases.ttls:
             return
-        if not self._confirming and now - self._confirmation_sent_at >= SLOT_SECONDS:
+        # A check at any other moment of the slot would delay its leases by up to another slot.
+        has_slot_ended = self._slot_at(now) > self._slot_at(self._confirmation_sent_at)
+        if has_slot_ended and not self._confirming:
             self._confirming, self._confirmation_sent_at = True, now
             self._reads.add(partial(self._quorum_confirmed, self._term, now), now)
         if self._suspended:

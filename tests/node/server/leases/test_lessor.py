@@ -122,6 +122,20 @@ def leader(tmp_path: Path) -> Iterator[Leader]:
     made.store.close(commit=False)
 
 
+@pytest.mark.parametrize("first_grant_ticks", range(5))
+def test_a_lease_expires_less_than_a_second_after_its_ttl(leader: Leader, first_grant_ticks: int) -> None:
+    """Clients wait one second longer than the TTL, which suffices for etcd."""
+    leader.live(first_grant_ticks * TICK)
+    granted = {}
+    for lease in range(1, 12):
+        leader.grant(lease, ttl=3)
+        granted[lease] = leader.now
+        leader.live(TICK / 2)
+    leader.live(5)
+    delays = [round(leader.ended[lease] - at - 3, 3) for lease, at in granted.items()]
+    assert 0 <= min(delays) <= max(delays) <= lessor_module.SLOT_SECONDS + 3 * TICK
+
+
 def test_a_lease_expires_after_its_ttl_and_its_keys_are_deleted(leader: Leader) -> None:
     leader.grant(7, ttl=10)
     leader.grant(8, ttl=5)
