@@ -62,6 +62,8 @@ class Cluster(processes.Cluster):
     """Whether the members' pages on tmpfs belong to log buffers. If not, they are a backend's mapped files."""
     start_seconds = START_SECONDS
     """The timeout for all members to serve after the cluster is entered."""
+    is_restored = False
+    """Whether the members start from a backup, which already has the users."""
 
     def __init__(
         self,
@@ -100,7 +102,7 @@ class Cluster(processes.Cluster):
         try:
             self.start()
             self.wait_for_feature_level()
-            if self.security:
+            if self.security and not self.is_restored:
                 self.security.enable_auth(self.leader().endpoint)
                 self.wait_healthy()
         except BaseException:
@@ -241,14 +243,17 @@ class RaftKVCluster(Cluster):
         return levels
 
 
-def save(member: NodeProcess, file: Path, etcdctl: Path) -> None:
-    """Saves a member's snapshot to a file."""
-    command = [str(etcdctl), "--endpoints", member.endpoint, "snapshot", "save", str(file)]
+def save(cluster: Cluster, file: Path, etcdctl: Path) -> None:
+    """Saves the leader's snapshot to a file. The cluster must have a login."""
+    assert cluster.security is not None
+    flags = (f"--endpoints=https://{cluster.leader().endpoint}", *cluster.security.client_flags("root"))
+    command = [str(etcdctl), *flags, "snapshot", "save", str(file)]
     subprocess.run(command, check=True, capture_output=True, timeout=_SNAPSHOT_SECONDS)
 
 
 def restore(cluster: Cluster, file: Path, binary: Path) -> None:
     """Restores the data directories of all members from a snapshot."""
+    cluster.is_restored = True
     for member in cluster.members:
         command = [
             *(binary, "snapshot", "restore", file, "--data-dir", member.data_dir, "--name", member.name),

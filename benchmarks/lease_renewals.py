@@ -74,7 +74,7 @@ class Nodes:
     def compact(self, revision: int) -> float:
         """Compacts and waits until the older revisions are removed from the leader's disk. Returns the duration."""
         began = time.monotonic()
-        with self.target.channel() as channel:
+        with self.cluster.channel(user="root") as channel:
             request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
             rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=self.compaction_timeout_seconds)
         return time.monotonic() - began

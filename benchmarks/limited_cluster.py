@@ -38,11 +38,13 @@ class LimitedCluster(RaftKVCluster):
 
     def __init__(self, size: int, directory: Path, extra: tuple[str, ...], limit_bytes: int) -> None:
         image, limits = import_empty_image(), (f"--memory={limit_bytes}", f"--memory-swap={limit_bytes}")
-        super().__init__(size, directory, extra=extra, make=partial(_LimitedMember, image=image, limits=limits))
+        make = partial(_LimitedMember, image=image, limits=limits)
+        super().__init__(size, directory, extra=extra, login="password", make=make)
         self._cleanup.callback(docker, "image", "rm", "--force", image)
         self._limit_bytes = limit_bytes
 
     def start(self) -> None:
         super().start()
-        if (found := set(self._metric_values("raftkv_memory_limit_bytes"))) != {self._limit_bytes}:
+        found = {member.metric("raftkv_memory_limit_bytes") for member in self.members}
+        if found != {self._limit_bytes}:
             raise RuntimeError(f"the members detect memory limits of {found} bytes instead of {self._limit_bytes}")

@@ -182,10 +182,10 @@ def _stores(binaries: Path, limit_bytes: int | None) -> list[Store]:
     def raftkv(size: int, directory: Path, flags: tuple[str, ...]) -> RaftKVCluster:
         if limit_bytes:
             return LimitedCluster(size, directory, flags, limit_bytes)
-        return RaftKVCluster(size, directory, extra=flags)
+        return RaftKVCluster(size, directory, extra=flags, login="password")
 
     def etcd(size: int, directory: Path, flags: tuple[str, ...]) -> EtcdCluster:
-        return EtcdCluster(size, binaries, directory, flags)
+        return EtcdCluster(size, binaries, directory, flags, login="password")
 
     etcdctl = binaries / "etcdctl"
     return [Store("RaftKV", raftkv, etcdctl, Path(RAFTKV)), Store("etcd", etcd, etcdctl, binaries / "etcdutl")]

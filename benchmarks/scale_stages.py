@@ -28,7 +28,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from benchmarks import pods
 from benchmarks.clusters import Cluster, restore, save
 from benchmarks.lease_renewals import Nodes
-from benchmarks.load_generator import KEY_BYTES, target_of
+from benchmarks.load_generator import KEY_BYTES
 from benchmarks.stages import IDLE_DEADLINE_SECONDS, Figures, record_idle_cpus, wait_until_idle
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess
@@ -65,11 +65,10 @@ class Contents:
     history_hash: int
 
 
-def contents(member: NodeProcess, revision: int) -> Contents:
+def contents(cluster: Cluster, member: NodeProcess, revision: int) -> Contents:
     """Returns a summary of the member's own data up to a revision. The member reads all of that data."""
-    target = target_of(member.endpoint)
     count = rpc_pb2.RangeRequest(key=_PODS.prefix, range_end=_PODS.end, count_only=True, serializable=True)
-    with target.channel() as channel:
+    with cluster.channel(member, "root") as channel:
         keys = rpc_pb2_grpc.KVStub(channel).Range(count, timeout=_TIMEOUT_SECONDS).count
         request = rpc_pb2.HashKVRequest(revision=revision)
         return Contents(keys, rpc_pb2_grpc.MaintenanceStub(channel).HashKV(request, timeout=_TIMEOUT_SECONDS).hash)
@@ -207,16 +206,16 @@ class ScaleRun:
                 "memory-resident": max(member.resident_bytes() for member in cluster.members),
             }
         )
-        self._revision = target.revision()
-        self._expected = contents(cluster.leader(), self._revision)
+        self._revision = cluster.target(leader_only=True).revision()
+        self._expected = contents(cluster, cluster.leader(), self._revision)
         if self._expected.keys < keys - failed or self._revision - before < 2 * keys - failed:
             raise RuntimeError(
                 f"the leader has {self._expected.keys} pods in {self._revision - before} revisions, "
                 f"but {keys} pods were written in {2 * keys} revisions"
             )
 
-    def _verify(self, member: NodeProcess) -> None:
-        if (found := contents(member, self._revision)) != self._expected:
+    def _verify(self, cluster: Cluster, member: NodeProcess) -> None:
+        if (found := contents(cluster, member, self._revision)) != self._expected:
             raise RuntimeError(f"member {member.name} has {found}, but the leader had {self._expected}")
 
     def _during_writes(self, nodes: Nodes, name: str, action: Callable[[], object]) -> tuple[float, float]:
@@ -242,7 +241,7 @@ class ScaleRun:
         else:
             _, figures["restart-p99"] = self._during_writes(nodes, "restart", restart)
         figures["memory-restarted"] = memory_bytes(member.pid, "RssAnon")
-        self._verify(member)
+        self._verify(cluster, member)
         self._record(figures)
 
     def _catch_up(self, nodes: Nodes) -> None:
@@ -252,17 +251,16 @@ class ScaleRun:
         member.kill()
         cluster.replace(member)
         seconds, p99 = self._during_writes(nodes, "catch-up", lambda: _start_and_wait(cluster, member))
-        self._verify(member)
+        self._verify(cluster, member)
         self._record({"catch-up": seconds, "catch-up-p99": p99})
 
     def _backup(self, nodes: Nodes, file: Path) -> None:
-        leader = nodes.cluster.leader()
-        seconds, p99 = self._during_writes(nodes, "backup", lambda: save(leader, file, self.store.etcdctl))
+        seconds, p99 = self._during_writes(nodes, "backup", lambda: save(nodes.cluster, file, self.store.etcdctl))
         self._record({"backup": seconds, "backup-p99": p99, "backup-size": file.stat().st_size})
 
     def _compact(self, nodes: Nodes) -> None:
         seconds, p99 = self._during_writes(nodes, "compaction", lambda: nodes.compact(self._revision))
-        with nodes.target.channel() as channel:
+        with nodes.cluster.channel() as channel:
             request = rpc_pb2.RangeRequest(key=_PODS.key(0), revision=self._revision - 1)
             try:
                 rpc_pb2_grpc.KVStub(channel).Range(request, timeout=_TIMEOUT_SECONDS)
@@ -282,7 +280,7 @@ class ScaleRun:
         cluster.start_seconds, began = _TIMEOUT_SECONDS, time.monotonic()
         with cluster:
             figures["restored-start"] = time.monotonic() - began
-            self._verify(cluster.members[0])
+            self._verify(cluster, cluster.members[0])
         self._record(figures | {"restored-total": figures["restore"] + figures["restored-start"]})
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from raftkv_client import Client
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks import scale, scale_stages, stages
 from benchmarks.clusters import Cluster, RaftKVCluster
@@ -57,7 +57,7 @@ def test_a_run_that_would_fill_the_disk_is_refused_before_it_starts(
 
 def _run(members: int, monkeypatch: pytest.MonkeyPatch, etcdctl: Path | None = None) -> ScaleRun:
     def make(size: int, directory: Path, flags: tuple[str, ...]) -> Cluster:
-        return RaftKVCluster(size, directory, extra=(*flags, "--minimum-durability", "process"))
+        return RaftKVCluster(size, directory, extra=(*flags, "--minimum-durability", "process"), login="password")
 
     monkeypatch.setattr(stages, "_SAMPLE_SECONDS", 0.02)
     store = Store("RaftKV", make, etcdctl or Path("unused"), Path(RAFTKV))
@@ -71,8 +71,8 @@ def test_the_benchmark_reports_a_key_lost_in_a_restart_and_runs_its_remaining_st
 
     def start_and_lose_a_pod(cluster: Cluster, member: NodeProcess) -> None:
         start_and_wait(cluster, member)
-        with Client(member.endpoint) as client:
-            client.delete(scale_stages._PODS.key(0))
+        with cluster.channel(member) as channel:
+            rpc_pb2_grpc.KVStub(channel).DeleteRange(rpc_pb2.DeleteRangeRequest(key=scale_stages._PODS.key(0)))
 
     monkeypatch.setattr(scale_stages, "_start_and_wait", start_and_lose_a_pod)
     run = _run(1, monkeypatch)

@@ -22,6 +22,7 @@ import pytest
 
 from tests.support.server.processes import Cluster, NodeProcess, cluster
 
+_SEARCH_PATHS = ("PYTHONPATH", "LD_LIBRARY_PATH")
 _CHECKOUT = Path(__file__).parents[3]
 _EMPTY_TAR = bytes(1024)
 DOCKER_SECONDS = 120
@@ -55,11 +56,12 @@ class ContainerMember(NodeProcess):
     container: str = field(default_factory=lambda: f"raftkv-test-{uuid.uuid4().hex[:12]}")
 
     def command_prefix(self) -> list[str]:
-        python_path = [entry for entry in os.environ.get("PYTHONPATH", "").split(os.pathsep) if entry]
-        shared = ["/usr", "/bin", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(_CHECKOUT), *python_path]
+        searched = [entry for name in _SEARCH_PATHS for entry in os.environ.get(name, "").split(os.pathsep) if entry]
+        shared = ["/usr", "/bin", "/lib", "/lib64", sys.base_prefix, sys.prefix, str(_CHECKOUT), *searched]
+        shared.append(str(self.folder.parent))  # The cluster's certificates.
         return [
             *("docker", "run", "--rm", f"--name={self.container}", "--network=host"),
-            *("--env=PYTHONPATH", "--env=RAFTKV_MINIMUM_DURABILITY"),
+            *(f"--env={name}" for name in (*_SEARCH_PATHS, "RAFTKV_MINIMUM_DURABILITY")),
             *(f"--volume={path}:{path}:ro" for path in sorted(set(shared)) if Path(path).exists()),
             *(f"--volume={self.folder}:{self.folder}", f"--user={os.getuid()}:{os.getgid()}", *self.limits, self.image),
         ]
