@@ -29,6 +29,8 @@ from tools import EXIT_UNAVAILABLE, PackageUnavailable
 
 STANDALONE = (*STANDALONE_SCENARIOS, *STANDALONE_OUTAGES, *CONCURRENT, *TIMED)
 OPERATED = (*SIDE_BY_SIDE, *OPERATED_OUTAGES, *LAST)
+MAX_STANDALONE_AT_ONCE = 5
+"""Two CPUs cannot start the members of all standalone scenarios at once within their timeout."""
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""
 
@@ -49,8 +51,8 @@ def run(names: list[str]) -> int:
             jobs += shipped_jobs(kubectl.run, stage.folder)
         stage.prometheus = stack.enter_context(prometheus(stage.folder, jobs, stage.folder / "rules.yml"))
         failures = _failures({one.__name__: _run_as_future(partial(one, stage)) for one in by_hand if one in TIMED})
-        with ThreadPoolExecutor(len(by_hand) + len(operated)) as pool:
-            under_way = {one.__name__: pool.submit(one, stage) for one in by_hand if one not in TIMED}
+        with ThreadPoolExecutor(MAX_STANDALONE_AT_ONCE) as limited, ThreadPoolExecutor(len(OPERATED)) as pool:
+            under_way = {one.__name__: limited.submit(one, stage) for one in by_hand if one not in TIMED}
             if kubectl is not None:
                 under_way |= {one.__name__: pool.submit(one, stage, kubectl) for one in operated if one not in LAST}
             failures += _failures(under_way)
