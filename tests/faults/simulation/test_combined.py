@@ -27,8 +27,8 @@ from tests.faults.simulation.injected_member_bugs import InjectedBug
 from tests.faults.simulation.soak_runs import Run, play
 from tests.support.combined import coverage
 
-SEEDS = (*range(20), 65, 665)
-"""Few seeds reach the database quota, as 65 does, or fill the buffers of a stalled member, as 665 does."""
+SEEDS = (*range(20), 65, 694)
+"""Few seeds reach the database quota, as 65 does, or fill the buffers of a stalled member, as 694 does."""
 MAX_SEEDS_PER_BUG = 100
 
 

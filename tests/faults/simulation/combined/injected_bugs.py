@@ -55,7 +55,7 @@ BUGS = [
         "a sick member holds clients",
         {LeftBehindDetector: {"tick": lambda *_: None}},
         "M20_HOLDS_NO_CLIENT",
-        first_seed=665,
+        first_seed=694,
     ),
     bug("a starting member rejects calls", {Node: {"is_about_to_serve": lambda _: False}}, "UNEXPLAINED_ERROR"),
     bug("streams outlast their login", {Frontend: {"set_login": lambda *_: None}}, "TOKEN_IS_VALID", first_seed=29),
