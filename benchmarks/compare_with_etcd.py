@@ -121,7 +121,10 @@ def measure(rows: list[Row], setup: Setup, rounds: int, scale: float, results: R
         for number, column in product(range(min(rounds, stage.rounds or rounds)), columns):
             print(f"{stage_name}, round {number + 1}: {column}", file=sys.stderr, flush=True)
             try:
-                results.add(stage_name, column, _round(stage_name, column, setup, wanted[column], results))
+                figures = _round(stage_name, column, setup, wanted[column], results)
+                results.add(stage_name, column, figures)
+                # The results are saved at the end, so these lines are all that remains of a run that is killed.
+                print(f"  {json.dumps(figures)}", file=sys.stderr, flush=True)
             except Exception as error:  # no error should prevent the other stages
                 results.failures.append(f"{stage_name}, {column}: {error!r}")
                 print(f"  failed: {error!r}", file=sys.stderr, flush=True)
