@@ -10,18 +10,16 @@ from __future__ import annotations
 import argparse
 import itertools
 import os
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
+from benchmarks.clusters import Cluster, RaftKVCluster
 from tests.support.polling import wait_until
 from tests.support.server.full_database import COMPACTIONS, FLAG
-from tests.support.server.processes import Cluster, channel, cluster
 
 NAMESPACES = 97
 MAX_TXN_PUTS = 128
@@ -83,13 +81,20 @@ def longest_outage_seconds(writer: Writer, is_done: Callable[[], bool]) -> float
 def set_alarm(made: Cluster, action: str) -> None:
     """Raises or disarms a manual alarm, which delays the recovery until all members have restarted."""
     request = rpc_pb2.AlarmRequest(action=action, memberID=1, alarm=rpc_pb2.NOSPACE)
-    with channel(made.members[0].endpoint) as connection:
+    with made.channel(made.members[0], user="root") as connection:
         rpc_pb2_grpc.MaintenanceStub(connection).Alarm(request, timeout=TIMEOUT_SECONDS)
 
 
-def recover(made: Cluster, writer: Writer) -> None:
+@contextmanager
+def new_writer(made: Cluster, keys: int, value_bytes: int) -> Iterator[Writer]:
+    """Logs in to the first member. The login ends when that member restarts."""
+    with made.channel(made.members[0]) as connection:
+        yield Writer(rpc_pb2_grpc.KVStub(connection), keys, value_bytes)
+
+
+def recover(made: Cluster, keys: int, value_bytes: int) -> None:
     """Fills the quota, enables the setting, and times the recovery."""
-    with timed(made, "fill"):
+    with new_writer(made, keys, value_bytes) as writer, timed(made, "fill"):
         while writer.write():
             pass
         time.sleep(2)  # The quota counts uncommitted records by their length, and the pages may take less.
@@ -103,16 +108,18 @@ def recover(made: Cluster, writer: Writer) -> None:
         one.start()
     for one in made.members:
         wait_until("a read", lambda one=one: one.get("/readyz")[0] == 200, TIMEOUT_SECONDS)  # type: ignore[misc]
-    with timed(made, "writes resume"):
-        set_alarm(made, "DEACTIVATE")
-        writer.wait_until_accepted()
-    with timed(made, "two more compactions under writes"):
-        seconds = longest_outage_seconds(writer, lambda: sum(one.metric(COMPACTIONS) for one in made.members) >= 4)
+    with new_writer(made, keys, value_bytes) as writer:
+        with timed(made, "writes resume"):
+            set_alarm(made, "DEACTIVATE")
+            writer.wait_until_accepted()
+        with timed(made, "two more compactions under writes"):
+            seconds = longest_outage_seconds(writer, lambda: sum(one.metric(COMPACTIONS) for one in made.members) >= 4)
     print(f"longest time with rejected writes meanwhile: {seconds:.1f} s")
 
 
-def compact_deleted(made: Cluster, kv: rpc_pb2_grpc.KVStub, writer: Writer, keys: int) -> None:
-    """Writes and deletes the keys, and times their compaction."""
+def compact_deleted(made: Cluster, kv: rpc_pb2_grpc.KVStub, keys: int, value_bytes: int) -> None:
+    """Writes and deletes the keys, and times their compaction. `kv` must be logged in as root."""
+    writer = Writer(kv, keys, value_bytes)
     for _ in range(keys // writer.puts_per_txn):
         writer.write()
     for number in range(NAMESPACES):
@@ -133,17 +140,12 @@ def main() -> None:
     parser.add_argument("--deleted", action="store_true")
     wanted = parser.parse_args()
     flags = (f"--quota-backend-bytes={wanted.quota_mib * MIB}",)
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        cluster(Path(directory), wanted.members, "disk", flags) as made,
-        channel(made.members[0].endpoint) as connection,
-    ):
-        kv = rpc_pb2_grpc.KVStub(connection)
-        writer = Writer(kv, wanted.keys, wanted.value_bytes)
+    with RaftKVCluster(wanted.members, extra=flags, login="password") as made:
         if wanted.deleted:
-            compact_deleted(made, kv, writer, wanted.keys)
+            with made.channel(made.members[0], user="root") as connection:
+                compact_deleted(made, rpc_pb2_grpc.KVStub(connection), wanted.keys, wanted.value_bytes)
         else:
-            recover(made, writer)
+            recover(made, wanted.keys, wanted.value_bytes)
 
 
 if __name__ == "__main__":
