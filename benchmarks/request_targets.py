@@ -116,7 +116,7 @@ GO_ROWS: list[Row] = [
     *_rows("go-txn-mixed", "benchmark txn-mixed, puts and ranges of up to 100 keys, 100 clients", 0.47),
     # These end early on etcd with a password, because a follower rejects a token that it has not yet applied.
     *_rows("go-lock", "benchmark stm under one lock, 10 clients", 1.1, "cpu rate", "certificate"),
-    *_rows("go-watch", "benchmark watch, puts that each reach 100 watchers", None, "cpu", "certificate"),
+    *_rows("go-watch", "benchmark watch, puts that each reach 100 watchers", 0.45, "cpu", "certificate"),
     *_rows(
         "go-watch-get", "benchmark watch-get, 2,000 watchers that catch up on 100 events", 0.85, "cpu", "certificate"
     ),
