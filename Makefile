@@ -445,7 +445,7 @@ bench-stall: compiled
 bench-nodes: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.max_nodes $(or $(STORE),disk) $(if $(MEMBERS),--members $(MEMBERS)) $(if $(P999),--p999 $(P999)) $(if $(NODES),--nodes $(NODES))
 
-## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about four minutes.
+## Measure RaftKV with and without a log buffer, and draw docs/images/log-buffer.svg. This takes about six minutes.
 ## ROUNDS=N. ETCD=BINARY adds etcd.
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Literal
 
 import grpc
+from raftkv_node.bench.members import MemberProcess
 from raftkv_node.bench.target import Target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.remote.flags import Endpoint
@@ -128,7 +129,7 @@ class Cluster(processes.Cluster):
         leader = self.leader()
         return [member for member in self.members if member is not leader] or [leader]
 
-    def target_of(self, *members: NodeProcess) -> Target:
+    def target_of(self, *members: MemberProcess) -> Target:
         """Returns a target that has only these members."""
         endpoints = tuple(Endpoint("127.0.0.1", member.client_port) for member in members)
         if self.security is None:

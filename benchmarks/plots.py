@@ -3,8 +3,9 @@
     make bench-plots                          measures, prints the rates and draws docs/images/log-buffer.svg
     python -m benchmarks.plots --draw FILE    redraws from saved measurements
 
-The measuring code is that of `raftkv bench log-buffer`. The first point is the plain disk. For the others, a FUSE file
-system delays the flushes. If the variable ETCD names a binary, etcd is a third line.
+The measuring code is that of `raftkv bench log-buffer`, but the clusters use TLS and a login. The first point is the
+plain disk. For the others, a FUSE file system delays the flushes. If the variable ETCD names a binary, etcd is a third
+line.
 """
 
 from __future__ import annotations
@@ -15,7 +16,9 @@ import math
 import os
 import sys
 import time
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import asdict
 from itertools import product
 from pathlib import Path
@@ -26,19 +29,13 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from raftkv_node.bench.log_buffer.command import interrupt_once
 from raftkv_node.bench.log_buffer.directories import DirectoryError, check_medium
-from raftkv_node.bench.log_buffer.measure import (
-    IN_FLIGHT,
-    LOADS_BY_CLUSTER,
-    SHAPE,
-    LocalCluster,
-    local_cluster,
-    run_puts,
-)
+from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, LOADS_BY_CLUSTER, SHAPE, LocalCluster, member_flags
 from raftkv_node.bench.log_buffer.options import MEDIA, MEMBERS, LogBuffer
 from raftkv_node.bench.members import MemberError, wait_for_leader
 from raftkv_node.bench.options import bounded_integer, seconds
 from raftkv_node.bench.runner import Size
 
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster
 from benchmarks.compare_with_etcd import this_machine
 from benchmarks.etcd_binary import etcd_directory, etcd_version
 from benchmarks.figures import save
@@ -57,6 +54,24 @@ Lines = dict[str, dict[str, Any]]
 """The label, the samples and the stall's timeline of each mode."""
 
 
+@contextmanager
+def _cluster(
+    directory: Path, buffer: LogBuffer | None, etcd: Path | None, election_timeout_ms: int = 1000
+) -> Iterator[LocalCluster]:
+    """Runs a warmed-up cluster of RaftKV, or of the etcd in the directory `etcd`."""
+    flags = member_flags(buffer, election_timeout_ms)
+    made: Cluster
+    if etcd:
+        made = EtcdCluster(MEMBERS, etcd, directory, flags, login="password")
+    else:
+        flags += ("--minimum-durability=process",)  # The FUSE file system has no higher level.
+        made = RaftKVCluster(MEMBERS, directory, buffer.path if buffer else None, flags, login="password")
+    with made:
+        cluster = LocalCluster(made.members, buffer, made.target_of)
+        cluster.warm_up()
+        yield cluster
+
+
 def _through_stall(cluster: LocalCluster, disk: SlowDisk) -> list[tuple[float, float | None]]:
     """Returns the slowest put that completed in each tenth of a second, in milliseconds."""
 
@@ -68,7 +83,7 @@ def _through_stall(cluster: LocalCluster, disk: SlowDisk) -> list[tuple[float, f
     leader = wait_for_leader(cluster.members)
     with ThreadPoolExecutor(1) as pool:
         stalling = pool.submit(stall)
-        outcome = run_puts(leader, _STALL_LOAD, interval_seconds=0.1)
+        outcome = cluster.run_puts(leader, _STALL_LOAD, interval_seconds=0.1)
         stalling.result()
     return [(one.at_seconds, one.max_ms if one.calls else None) for one in outcome.intervals]
 
@@ -77,12 +92,12 @@ def measure(plain: Path, disk: SlowDisk, buffer: LogBuffer, rounds: int, load_se
     """Alternates between the modes at each point, on new clusters, so that the samples of a ratio are comparable."""
     modes = {"buffer": (f"log buffer on {_MEDIA[buffer.medium]}", buffer, None), "disk": ("disk mode", None, None)}
     if os.environ.get("ETCD"):
-        modes["etcd"] = (f"etcd {etcd_version(etcd_directory())}", None, etcd_directory() / "etcd")
+        modes["etcd"] = (f"etcd {etcd_version(etcd_directory())}", None, etcd_directory())
     lines: Lines = {}
     for mode, (title, settings, etcd) in modes.items():
         print(f"stall: {title}", file=sys.stderr, flush=True)
         # The timeout outlasts the stall, so that the timeline shows the flushes and not an election.
-        with local_cluster(disk.directory, settings, election_timeout_ms=3000, etcd=etcd) as cluster:
+        with _cluster(disk.directory, settings, etcd, election_timeout_ms=3000) as cluster:
             label = title if etcd else f"RaftKV, {title} (durability: {cluster.durability()})"
             lines[mode] = {"label": label, "samples": [], "stall": _through_stall(cluster, disk)}
     for number, delay in product(range(1, rounds + 1), _DELAYS_MS):
@@ -90,7 +105,7 @@ def measure(plain: Path, disk: SlowDisk, buffer: LogBuffer, rounds: int, load_se
         # FUSE slows disk mode even without a delay, which would overstate the gain on a fast disk.
         directory = disk.directory if delay else plain
         for loads, (mode, (_, settings, etcd)) in product(LOADS_BY_CLUSTER, modes.items()):
-            with local_cluster(directory, settings, etcd=etcd) as cluster, disk.flushes_take(delay):
+            with _cluster(directory, settings, etcd) as cluster, disk.flushes_take(delay):
                 for in_flight in loads:
                     sample = asdict(cluster.measure(in_flight, load_seconds))
                     lines[mode]["samples"].append({"in_flight": in_flight, "delay_ms": delay, **sample})
@@ -162,7 +177,7 @@ def draw(document: dict[str, Any]) -> Figure:
         *panels[1].get_legend_handles_labels(), loc="outside upper center", ncols=4, frameon=False, fontsize=8.5
     )
     figure.supxlabel(
-        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, no network, "
+        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, TLS and a login, "
         f"{SHAPE.value_bytes}-byte values, new clusters. Flush times after the first are simulated. "
         f"Rounds: {document['rounds']} (median and range).",
         fontsize=8.5,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from math import ceil
@@ -47,16 +47,18 @@ def max_puts(seconds: float) -> int:
     return ceil(seconds * _PUTS_PER_SECOND)
 
 
-def run_puts(leader: MemberProcess, size: Size, interval_seconds: float = 1.0) -> Outcome:
-    """Sends puts to the leader, so that no result depends on which member was elected. Raises if a put fails."""
-    target = Target((Endpoint(HOST, leader.client_port),))
-    outcome = run(target, workloads.put(), size, SHAPE, interval_seconds=interval_seconds)
-    if outcome.interrupted:
-        raise KeyboardInterrupt
-    if outcome.errors or outcome.snapshot.failure:
-        cause = outcome.snapshot.failure or outcome.snapshot.errors[0][2]
-        raise leader.error(f"failed {outcome.errors:,} puts ({cause}); on a busy host, raise --election-timeout")
-    return outcome
+def member_flags(buffer: LogBuffer | None, election_timeout_ms: int) -> tuple[str, ...]:
+    """Returns the flags of a measured member, except for its directories. Without a buffer, etcd accepts them too."""
+    flags = ["--log-level=error", "--quota-backend-bytes=-1"]
+    flags += [f"--election-timeout={election_timeout_ms}", f"--heartbeat-interval={election_timeout_ms // 10}"]
+    if buffer is not None:
+        flags += [f"--adr-medium={buffer.medium}", f"--adr-size={buffer.size_bytes}"]
+        flags += ["--adr-survives-power-loss"] if buffer.survives_power_loss else []
+    return tuple(flags)
+
+
+def _plaintext(member: MemberProcess) -> Target:
+    return Target((Endpoint(HOST, member.client_port),))
 
 
 @dataclass(frozen=True)
@@ -64,8 +66,28 @@ class LocalCluster:
     """A running cluster."""
 
     members: Sequence[MemberProcess]
-    flush_metric: str
-    """The histogram of the flushes for which a write waits."""
+    buffer: LogBuffer | None
+    target_of: Callable[[MemberProcess], Target] = _plaintext
+
+    @property
+    def flush_metric(self) -> str:
+        """The histogram of the flushes for which a write waits."""
+        is_mapped = self.buffer is not None and self.buffer.medium != "local-disk"
+        return "adr_log_append_duration_seconds" if is_mapped else "etcd_disk_wal_fsync_duration_seconds"
+
+    def run_puts(self, leader: MemberProcess, size: Size, interval_seconds: float = 1.0) -> Outcome:
+        """Sends puts to the leader, so that no result depends on which member was elected. Raises if a put fails."""
+        outcome = run(self.target_of(leader), workloads.put(), size, SHAPE, interval_seconds=interval_seconds)
+        if outcome.interrupted:
+            raise KeyboardInterrupt
+        if outcome.errors or outcome.snapshot.failure:
+            cause = outcome.snapshot.failure or outcome.snapshot.errors[0][2]
+            raise leader.error(f"failed {outcome.errors:,} puts ({cause}); on a busy host, raise --election-timeout")
+        return outcome
+
+    def warm_up(self) -> None:
+        """Waits for a leader, and sends puts that are not measured."""
+        self.run_puts(wait_for_leader(self.members), _WARM_UP)
 
     def durability(self) -> str:
         """Returns the durability level that the members have detected."""
@@ -77,7 +99,8 @@ class LocalCluster:
         leader = wait_for_leader(self.members)
         connections = ceil(in_flight / _CALLS_PER_CONNECTION)
         before = leader.samples()
-        outcome = run_puts(leader, Size(in_flight, connections, max_puts(seconds), seconds, call_timeout_seconds=60.0))
+        size = Size(in_flight, connections, max_puts(seconds), seconds, call_timeout_seconds=60.0)
+        outcome = self.run_puts(leader, size)
         after, latencies = leader.samples(), outcome.all_latencies()
         if exited := next((one for one in self.members if not one.running), None):
             raise exited.error("has exited during the measurement")
@@ -95,25 +118,15 @@ class LocalCluster:
 
 
 @contextmanager
-def local_cluster(
-    data_dir: Path, buffer: LogBuffer | None, *, election_timeout_ms: int = 1000, etcd: Path | None = None
-) -> Iterator[LocalCluster]:
-    """Runs a warmed-up cluster in new subdirectories, which are deleted on exit. `etcd` selects that binary instead."""
+def local_cluster(data_dir: Path, buffer: LogBuffer | None, *, election_timeout_ms: int) -> Iterator[LocalCluster]:
+    """Runs a warmed-up cluster in new subdirectories, which are deleted on exit."""
     with ExitStack() as stack:
         members = define_cluster(stack.enter_context(scratch_directory("data", data_dir)), MEMBERS)
         for member in members:
-            member.arguments += ["--log-level=error", "--quota-backend-bytes=-1"]
-            member.arguments += [f"--election-timeout={election_timeout_ms}"]
-            member.arguments += [f"--heartbeat-interval={election_timeout_ms // 10}"]
+            member.arguments += member_flags(buffer, election_timeout_ms)
             if buffer is not None:
-                path = stack.enter_context(scratch_directory("buffer", buffer.path))
-                member.arguments += [
-                    *(f"--adr-path={path}", f"--adr-medium={buffer.medium}", f"--adr-size={buffer.size_bytes}"),
-                    *(["--adr-survives-power-loss"] if buffer.survives_power_loss else []),
-                ]
-        stack.enter_context(running(members, [str(etcd)] if etcd else [*MEMBER, "--minimum-durability=process"]))
-        run_puts(wait_for_leader(members), _WARM_UP)
-        is_mapped = buffer is not None and buffer.medium != "local-disk"
-        yield LocalCluster(
-            members, "adr_log_append_duration_seconds" if is_mapped else "etcd_disk_wal_fsync_duration_seconds"
-        )
+                member.arguments += [f"--adr-path={stack.enter_context(scratch_directory('buffer', buffer.path))}"]
+        stack.enter_context(running(members, [*MEMBER, "--minimum-durability=process"]))
+        cluster = LocalCluster(members, buffer)
+        cluster.warm_up()
+        yield cluster
