@@ -78,16 +78,15 @@ def longest_outage_seconds(writer: Writer, is_done: Callable[[], bool]) -> float
     return longest_seconds
 
 
-def set_alarm(made: Cluster, action: str) -> None:
+def set_alarm(as_root: grpc.Channel, action: str) -> None:
     """Raises or disarms a manual alarm, which delays the recovery until all members have restarted."""
     request = rpc_pb2.AlarmRequest(action=action, memberID=1, alarm=rpc_pb2.NOSPACE)
-    with made.channel(made.members[0], user="root") as connection:
-        rpc_pb2_grpc.MaintenanceStub(connection).Alarm(request, timeout=TIMEOUT_SECONDS)
+    rpc_pb2_grpc.MaintenanceStub(as_root).Alarm(request, timeout=TIMEOUT_SECONDS)
 
 
 @contextmanager
 def new_writer(made: Cluster, keys: int, value_bytes: int) -> Iterator[Writer]:
-    """Logs in to the first member. The login ends when that member restarts."""
+    """Logs in to the first member. The token expires when that member restarts."""
     with made.channel(made.members[0]) as connection:
         yield Writer(rpc_pb2_grpc.KVStub(connection), keys, value_bytes)
 
@@ -100,7 +99,8 @@ def recover(made: Cluster, keys: int, value_bytes: int) -> None:
         time.sleep(2)  # The quota counts uncommitted records by their length, and the pages may take less.
         while writer.write():
             pass
-    set_alarm(made, "ACTIVATE")
+    with made.channel(made.members[0], user="root") as as_root:
+        set_alarm(as_root, "ACTIVATE")
     for one in made.members:
         one.stop()
         one.arguments.append(FLAG)
@@ -108,9 +108,9 @@ def recover(made: Cluster, keys: int, value_bytes: int) -> None:
         one.start()
     for one in made.members:
         wait_until("a read", lambda one=one: one.get("/readyz")[0] == 200, TIMEOUT_SECONDS)  # type: ignore[misc]
-    with new_writer(made, keys, value_bytes) as writer:
+    with new_writer(made, keys, value_bytes) as writer, made.channel(made.members[0], user="root") as as_root:
         with timed(made, "writes resume"):
-            set_alarm(made, "DEACTIVATE")
+            set_alarm(as_root, "DEACTIVATE")
             writer.wait_until_accepted()
         with timed(made, "two more compactions under writes"):
             seconds = longest_outage_seconds(writer, lambda: sum(one.metric(COMPACTIONS) for one in made.members) >= 4)
