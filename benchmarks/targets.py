@@ -1,7 +1,7 @@
 """All stages and rows of `make bench`, and the groups that select them.
 
 Every row is run for a release (CONTRIBUTING.md). Its figure is published, or it guards a documented limit. A target
-detects a regression: it is worse than the published figure by up to a factor of three, for the noise of a run.
+detects a regression: it is worse than the published figure, to allow for the noise of a run.
 """
 
 from __future__ import annotations
