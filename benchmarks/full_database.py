@@ -17,7 +17,7 @@ from contextlib import contextmanager
 import grpc
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.clusters import Cluster, RaftKVCluster
+from benchmarks.clusters import Cluster, RaftKVCluster, interrupt_on_sigterm
 from tests.support.polling import wait_until
 from tests.support.server.full_database import COMPACTIONS, FLAG
 
@@ -139,6 +139,7 @@ def main() -> None:
     parser.add_argument("--value-bytes", type=int, default=1500)
     parser.add_argument("--deleted", action="store_true")
     wanted = parser.parse_args()
+    interrupt_on_sigterm()
     flags = (f"--quota-backend-bytes={wanted.quota_mib * MIB}",)
     with RaftKVCluster(wanted.members, extra=flags, login="password") as made:
         if wanted.deleted:
