@@ -178,7 +178,7 @@ def draw(document: dict[str, Any]) -> Figure:
     )
     figure.supxlabel(
         f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, TLS and a login, "
-        f"{SHAPE.value_bytes}-byte values, new clusters. Flush times after the first are simulated. "
+        f"{SHAPE.value_bytes}-byte values. Flush times after the first are simulated. "
         f"Rounds: {document['rounds']} (median and range).",
         fontsize=8.5,
         color="0.35",
