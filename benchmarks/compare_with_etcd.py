@@ -222,8 +222,8 @@ def this_machine() -> dict[str, Any]:
     return {
         "commit": run("git", "rev-parse", "HEAD"),
         "changed_files": len(run("git", "status", "--porcelain").splitlines()),
-        "processors": os.cpu_count(),
-        "processor": cpu[0] if cpu else "",
+        "cpus": os.cpu_count(),
+        "cpu_model": cpu[0] if cpu else "",
         "kernel": platform.release(),
         "python": platform.python_version(),
         "openssl": ssl.OPENSSL_VERSION,  # The members' engine loads the same shared library.

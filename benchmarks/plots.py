@@ -29,7 +29,7 @@ from matplotlib.axes import Axes
 from matplotlib.figure import Figure
 from raftkv_node.bench.log_buffer.command import interrupt_once
 from raftkv_node.bench.log_buffer.directories import DirectoryError, check_medium
-from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, LOADS_BY_CLUSTER, SHAPE, LocalCluster, member_flags
+from raftkv_node.bench.log_buffer.measure import IN_FLIGHT, LOADS_BY_CLUSTER, SHAPE, LocalCluster, benchmark_flags
 from raftkv_node.bench.log_buffer.options import MEDIA, MEMBERS, LogBuffer
 from raftkv_node.bench.members import MemberError, wait_for_leader
 from raftkv_node.bench.options import bounded_integer, seconds
@@ -59,7 +59,7 @@ def _cluster(
     directory: Path, buffer: LogBuffer | None, etcd: Path | None, election_timeout_ms: int = 1000
 ) -> Iterator[LocalCluster]:
     """Runs a warmed-up cluster of RaftKV, or of the etcd in the directory `etcd`."""
-    flags = member_flags(buffer, election_timeout_ms)
+    flags = benchmark_flags(buffer, election_timeout_ms)
     made: Cluster
     if etcd:
         made = EtcdCluster(MEMBERS, etcd, directory, flags, login="password")
@@ -177,7 +177,7 @@ def draw(document: dict[str, Any]) -> Figure:
         *panels[1].get_legend_handles_labels(), loc="outside upper center", ncols=4, frameon=False, fontsize=8.5
     )
     figure.supxlabel(
-        f"{MEMBERS} members on one host with {document['machine']['processors']} CPUs, TLS and a login, "
+        f"{MEMBERS} members on one host with {document['machine']['cpus']} CPUs, TLS and a login, "
         f"{SHAPE.value_bytes}-byte values. Flush times after the first are simulated. "
         f"Rounds: {document['rounds']} (median and range).",
         fontsize=8.5,

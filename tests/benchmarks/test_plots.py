@@ -22,7 +22,7 @@ def _line(label: str, rate_by_delay: dict[int, float]) -> dict[str, Any]:
 
 def test_the_figure_shows_medians_and_ratios_over_the_measured_flush_time(tmp_path: Path) -> None:
     lines = {"buffer": _line("on tmpfs", {0: 30, 4: 30}), "disk": _line("disk mode", {0: 20, 4: 5})}
-    figure = draw({"machine": {"processors": 2}, "rounds": 3, "lines": lines})
+    figure = draw({"machine": {"cpus": 2}, "rounds": 3, "lines": lines})
     _, hundred, _, stall = figure.axes
     assert {line.get_label(): line.get_xydata().tolist() for line in hundred.lines} == {
         "on tmpfs": [[1, 3000], [5, 3000]],

@@ -47,7 +47,7 @@ def max_puts(seconds: float) -> int:
     return ceil(seconds * _PUTS_PER_SECOND)
 
 
-def member_flags(buffer: LogBuffer | None, election_timeout_ms: int) -> tuple[str, ...]:
+def benchmark_flags(buffer: LogBuffer | None, election_timeout_ms: int) -> tuple[str, ...]:
     """Returns the flags of a measured member, except for its directories. Without a buffer, etcd accepts them too."""
     flags = ["--log-level=error", "--quota-backend-bytes=-1"]
     flags += [f"--election-timeout={election_timeout_ms}", f"--heartbeat-interval={election_timeout_ms // 10}"]
@@ -123,7 +123,7 @@ def local_cluster(data_dir: Path, buffer: LogBuffer | None, *, election_timeout_
     with ExitStack() as stack:
         members = define_cluster(stack.enter_context(scratch_directory("data", data_dir)), MEMBERS)
         for member in members:
-            member.arguments += member_flags(buffer, election_timeout_ms)
+            member.arguments += benchmark_flags(buffer, election_timeout_ms)
             if buffer is not None:
                 member.arguments += [f"--adr-path={stack.enter_context(scratch_directory('buffer', buffer.path))}"]
         stack.enter_context(running(members, [*MEMBER, "--minimum-durability=process"]))
