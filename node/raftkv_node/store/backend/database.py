@@ -25,6 +25,7 @@ Never compiled (`docs/internals/map.md`): background threads run this code, and 
 
 from __future__ import annotations
 
+import os
 import resource
 import threading
 import time
@@ -443,8 +444,10 @@ class Backend:
         info = self.env.info()
         with self.env.begin() as txn:
             stats = [txn.stat(db) for db in self.database.tables.values()]
+            # `info` comes from the meta page with the higher transaction ID, which may be an overwritten older page.
+            is_info_current = info["last_txnid"] == txn.id()
         page = stats[0]["psize"]
-        self.size_bytes = (info["last_pgno"] + 1) * page
+        self.size_bytes = (info["last_pgno"] + 1) * page if is_info_current else os.fstat(self.database.file.fd).st_size
         pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
         self.size_in_use_bytes = min((pages + 2) * page, self.size_bytes)
         self.reservation.page_bytes = page

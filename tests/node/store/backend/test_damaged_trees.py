@@ -111,6 +111,21 @@ def test_d28_overwritten_meta_pages_are_repaired_without_a_peer(history, is_defr
         assert reopened.hash() == expected
 
 
+def test_d28_an_older_meta_page_that_is_overwritten_during_a_commit_does_not_inflate_the_size(history, monkeypatch):
+    backend, file = history.store.backend, history.path / "data.mdb"
+    older_page, write = PageReader(DataFile(file)).txn_id % 2, backend._write
+
+    def write_and_damage(chunks):
+        paused_seconds = write(chunks)
+        fill_page(file, older_page, b"\x08")
+        return paused_seconds
+
+    monkeypatch.setattr(backend, "_write", write_and_damage)
+    history.put(b"key", b"new")
+    history.commit()
+    assert backend.size_in_use_bytes <= backend.size_bytes == file.stat().st_size
+
+
 def test_d28_a_damaged_value_in_an_intact_tree_does_not_keep_compactions_from_freeing_space(history):
     backend = history.store.backend
     replace_bytes(history.path / "data.mdb", b"version 199.", b"version 999.")
