@@ -72,6 +72,18 @@ def await_repair(member: NodeProcess, repairs: int) -> None:
     assert (integrity(member).damage, integrity(member).repairs) == ("", repairs)
 
 
+def await_last_commit(member: NodeProcess, last_value: bytes) -> None:
+    """Waits until the member has committed the last put, and the leader's timestamp that follows it."""
+
+    def has_timestamp() -> bool:
+        entries = call(member, admin_pb2_grpc.AdminStub, "ReadLog", admin_pb2.ReadLogRequest()).entries
+        return any(last_value in entry.data for entry in entries[:-1])
+
+    wait_until("the timestamp", has_timestamp)
+    with channel(member.endpoint) as connection:  # A snapshot waits for the commit of all applied entries.
+        assert list(rpc_pb2_grpc.MaintenanceStub(connection).Snapshot(rpc_pb2.SnapshotRequest(), timeout=30))
+
+
 @pytest.fixture
 def running(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     (tmp_path / "token").write_text("secret")
@@ -327,9 +339,8 @@ def test_diverged_member_data_with_valid_checksums_is_reported_and_not_overwritt
 def test_d28_members_that_all_lose_their_newest_meta_page_repair_it_without_a_restart(running: Cluster) -> None:
     put(running.members[0], b"key", b"last commit")
     for member in running.members:
-        wait_until("commit", lambda member=member: b"last commit" in file_of(member).read_bytes())
-        # A member restarts in repair mode if it meets the damage in the middle of a commit.
-        wait_until("end of the commit", lambda member=member: not member.metric("raftkv_backend_buffered_bytes"))
+        # A commit that is in progress would either hide the damage or cause a restart in repair mode.
+        await_last_commit(member, b"last commit")
         fill_page(file_of(member), PageReader(DataFile(file_of(member))).txn_id % 2, b"\x08")
     put(running.members[0], b"key", b"evicts the value of the last commit from the cache")
     for member in running.members:
