@@ -68,7 +68,7 @@ SUITES = (
     Suite("demo", test="demo INTERPRETED=1", test_all="demo"),
     Suite("tmpfs", test_all="test-tmpfs"),
     Suite("upgrade", test_ci="test-upgrade SHORT=1", test_all="test-upgrade"),
-    Suite("package", test_ci="package-test SHORT=1", test_all="package-test"),
+    Suite("package", test_all="package-test", note="the images' wheel in `artifacts`"),
     Suite("client-wheel", test_all="test-client-wheel", note="the client's sources in `sources`"),
     Suite("dax", test_ci="test-dax CUTS=2 SEED=1", test_all="test-dax"),
     Suite(

@@ -51,8 +51,65 @@ ONLY_IN_TEST_ALL = (
     "tests/faults/simulation/test_combined.py::test_a_run_is_reproduced_",
     "tests/faults/simulation/test_combined.py::test_an_injected_bug_",
     "tests/interop/applications/test_suites.py",
+    "tests/node/bench/test_log_buffer.py::test_a_run_in_the_directories_",
+    "tests/node/bench/test_workloads.py::test_bench_authenticates_",
+    "tests/test_isolation.py::test_kubernetes_helm_etcdctl_",
+    "tests/test_isolation.py::test_tests_on_an_existing_",
+    # Scenarios on a playground. CI keeps those of default access, backups and the dashboard. It tests the
+    # operator's decisions on the model, and the chart's installation and a restore on the real cluster.
+    "tests/deployment/e2e/test_backup_resources.py::test_a_backup_during_scale_out_",
+    "tests/deployment/e2e/test_chart.py::test_the_chart_can_be_installed_",
+    "tests/deployment/e2e/test_helm_3.py",
+    "tests/deployment/e2e/test_invalid_resources.py::test_power_durability_",
+    "tests/deployment/e2e/test_namespace_deleted.py",
+    "tests/deployment/e2e/test_refused_deletions.py",
+    "tests/deployment/e2e/test_rejected_requests.py",
+    "tests/deployment/e2e/test_restores.py",
+    "tests/deployment/e2e/test_users.py::test_an_application_connects_",
+    "tests/deployment/e2e/test_zones.py",
+    "tests/node/follow/test_operated_cluster.py",
+    "tests/operator/test_process.py::test_the_operator_runs_as_a_user_id_",
+    "tests/operator/test_process.py::test_the_operator_waits_for_its_crd_",
+    # The playground itself, on which the demo and the remaining scenarios run.
+    "tests/playground/e2e/test_control_plane.py::test_a_second_playground_",
+    "tests/playground/e2e/test_host_storage.py",
+    "tests/playground/e2e/test_hosts.py",
+    "tests/playground/e2e/test_playground.py",
+    # Long waits for a real API server. `make kubernetes` also runs them.
+    "tests/interop/control_plane/test_api_server_storage.py::test_events_expire_",
+    "tests/interop/control_plane/test_events_and_leases.py",
+    "tests/interop/control_plane/test_full_store.py",
+    "tests/interop/control_plane/test_omitted_fields.py",
+    # Long simulated periods and large clusters.
+    "tests/chart/test_commit_latency.py::test_the_dashboard_shows_a_doubled_",
+    "tests/faults/ageing/test_operator.py::test_a_schedule_keeps_its_retention_",
+    "tests/faults/ageing/test_year.py",
+    "tests/faults/simulation/test_far_members.py::test_leadership_moves_to_the_site_",
+    "tests/node/server/membership/test_large_cluster.py",
+    # The most expensive sweeps of the operator's model. CI keeps the other scenarios of each feature, and the sweeps
+    # of crashes during a bootstrap, scaling, a recovery and a restore.
+    "tests/operator/decide/bootstrap/test_replica_cluster.py::test_a_cutover_survives_an_operator_crash_",
+    "tests/operator/decide/bootstrap/test_surviving_disks.py::test_adoption_survives_an_operator_crash",
+    "tests/operator/decide/membership/test_excluded_hosts.py::test_m10_the_release_converges_",
+    "tests/operator/decide/security/test_default_access.py::test_the_user_app_is_created_despite_",
+    "tests/operator/decide/storage/test_buffer_change.py::test_a_log_buffer_change_completes_after_an_operator_",
+    "tests/operator/decide/storage/test_buffer_move.py::test_a_move_to_another_host_completes_after_an_operator_",
+    "tests/operator/decide/test_hibernation.py::test_m17_a_bootstrap_interrupted_",
+    "tests/operator/diagnose/test_hidden_outages.py::test_j23_no_outage_looks_healthy_",
+    "tests/operator/diagnose/test_incidents.py::test_following_the_suggested_remedies_makes_the_cluster_ready_after_",
+    "tests/operator/diagnose/test_outages.py::test_the_status_stays_accurate_",
+    "tests/operator/diagnose/test_unknown_errors.py::test_an_error_of_random_text_",
+    # Scenarios of that model that wait for hundreds of passes, and in which no data is at risk.
+    "tests/operator/decide/bootstrap/test_restore_placement.py::test_the_first_member_on_the_backup_host_",
+    "tests/operator/decide/membership/test_node_requests.py::test_a_restarted_operator_",
+    "tests/operator/decide/membership/test_relocation.py::test_excluding_several_hosts_",
+    "tests/operator/decide/membership/test_shared_hosts.py::test_a_scale_out_that_lacks_hosts_",
+    "tests/operator/decide/storage/test_resize.py::test_a_misspelled_storage_class_",
+    "tests/operator/decide/storage/test_resize.py::test_a_storage_size_below_",
+    "tests/operator/decide/storage/test_resize.py::test_an_unfulfilled_expansion_",
+    "tests/operator/decide/storage/test_resize.py::test_retained_claims_of_removed_",
 )
-"""Tests that CI omits."""
+"""Tests that CI omits, so that it finishes on a slow machine. Unlike tests marked `long`, `pytest PATH` runs them."""
 
 TIMING = (
     "tests/deployment/e2e/test_invalid_resources.py",

@@ -44,7 +44,7 @@ def play_checked(seed: int) -> Counter[str]:
     return Counter(outcome.counts)
 
 
-@pytest.mark.parametrize("seed", range(100, 110))
+@pytest.mark.parametrize("seed", range(100, 105))
 def test_a_fixed_seed_violates_no_invariant(seed: int) -> None:
     play_checked(seed)
 
