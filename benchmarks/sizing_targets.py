@@ -6,6 +6,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+import grpc
 from raftkv_node.bench import workloads
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
@@ -15,11 +16,13 @@ from benchmarks.request_stages import steady_puts
 from benchmarks.stages import Figures, Wanted, record_idle_cpus, wait_until_idle
 from benchmarks.target_types import Row, Stage, StageRows
 from tests.support.machine import memory_bytes
+from tests.support.polling import wait_until
 
 _MILLION = 1_000_000
 _KEY_BYTES = 32
 _VALUE_BYTES = 100
 _OLDER_MILLIONS = 3
+_DELETED_END = PREFIX + b"4"
 _SAMPLE_SECONDS = 0.01
 _TIMEOUT_SECONDS = 120.0
 
@@ -28,17 +31,35 @@ def _anonymous_bytes(cluster: Cluster) -> int:
     return memory_bytes(cluster.members[0].pid, "RssAnon")
 
 
-def _deletion_bytes_per_key(cluster: Cluster) -> float:
+def _count_keys(kv: rpc_pb2_grpc.KVStub) -> int:
+    request = rpc_pb2.RangeRequest(key=PREFIX, range_end=_DELETED_END, count_only=True)
+    return int(kv.Range(request, _TIMEOUT_SECONDS).count)
+
+
+def _delete_keys(kv: rpc_pb2_grpc.KVStub, notes: list[str]) -> None:
+    """Returns once the keys are deleted. A deletion that exceeds the request timeout is still applied completely."""
+    began = time.monotonic()
+    try:
+        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=PREFIX, range_end=_DELETED_END), _TIMEOUT_SECONDS)
+    except grpc.RpcError as error:
+        if "request timed out" not in str(error):
+            raise
+        wait_until("the deletion", lambda: not _count_keys(kv), _TIMEOUT_SECONDS, retry_on=(grpc.RpcError,))
+        notes.append(f"the deletion exceeded the request timeout, and took {time.monotonic() - began:.1f} s")
+
+
+def _deletion_bytes_per_key(cluster: Cluster, notes: list[str]) -> float:
     """Deletes a quarter of the keys in one request, and returns the peak growth of the memory per deleted key."""
-    request = rpc_pb2.DeleteRangeRequest(key=PREFIX, range_end=PREFIX + b"4")
-    before = peak = _anonymous_bytes(cluster)
     with cluster.channel() as channel, ThreadPoolExecutor(1) as pool:
-        deletion = pool.submit(rpc_pb2_grpc.KVStub(channel).DeleteRange, request, _TIMEOUT_SECONDS)
+        kv = rpc_pb2_grpc.KVStub(channel)
+        keys = _count_keys(kv)
+        before = peak = _anonymous_bytes(cluster)
+        deletion = pool.submit(_delete_keys, kv, notes)
         while not deletion.done():
             peak = max(peak, _anonymous_bytes(cluster))
             time.sleep(_SAMPLE_SECONDS)
-        deleted: int = deletion.result().deleted
-    return (peak - before) / deleted
+        deletion.result()
+    return (peak - before) / keys
 
 
 def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
@@ -61,7 +82,7 @@ def _index_memory(cluster: Cluster, wanted: Wanted) -> Figures:
         "keys": second - first,
         "versions": (total - second) / _OLDER_MILLIONS,
         "total": total,
-        "deletion": _deletion_bytes_per_key(cluster),
+        "deletion": _deletion_bytes_per_key(cluster, wanted.notes),
     }
 
 
