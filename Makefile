@@ -264,7 +264,6 @@ test-rust: binaries
 	cargo test --quiet --locked --release --manifest-path tests/support/slowfs/Cargo.toml
 
 ## Install the package from an sdist and from git, and run a cluster from it.
-## SHORT=1
 package-test: venv
 	$(BIN)/python -m tools.check_package $(OR_SKIP)
 

@@ -2,8 +2,7 @@
 
 The package is installed into a fresh environment from a source archive and from a git URL. Each installation then runs
 the main use case from a directory outside the checkout: a playground with a three-member cluster that stores a key.
-Exit code 0 means that both succeeded. With SHORT=1, only the archive is installed, and its files are checked against
-those in git.
+Exit code 0 means that both succeeded, and that the archive has every packaged file.
 
 ``make compiled`` builds the same sources with the event loop's modules compiled, which takes minutes. This script skips
 that compilation unless RAFTKV_INTERPRETED=0 is set.
@@ -21,7 +20,7 @@ import time
 import zipfile
 from pathlib import Path
 
-from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE, PackageUnavailable, binaries
+from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable, binaries
 from tools.isolation import isolate
 
 INSTALL_SECONDS = 1800
@@ -96,12 +95,13 @@ def main_job(environment: Path, directory: Path) -> float:
 
 
 def build_environment() -> dict[str, str]:
-    """Returns the variables for `pip install`. The short form omits work that `make venv` has already tested."""
+    """Returns the variables for `pip install`."""
     target = ROOT / "node" / "native" / "target"  # Reuse cargo's earlier results.
-    common = {"RAFTKV_INTERPRETED": os.environ.get("RAFTKV_INTERPRETED", "1"), "PYO3_PYTHON": sys.executable}
-    if "SHORT" not in os.environ:
-        return common | {"CARGO_TARGET_DIR": str(target)}
-    return common | UNOPTIMIZED_ENGINE | {"CARGO_TARGET_DIR": str(target / "unoptimized"), "PIP_COMPILE": "false"}
+    return {
+        "RAFTKV_INTERPRETED": os.environ.get("RAFTKV_INTERPRETED", "1"),
+        "PYO3_PYTHON": sys.executable,
+        "CARGO_TARGET_DIR": str(target),
+    }
 
 
 def main(wheel: str = "") -> int:
@@ -120,9 +120,8 @@ def main(wheel: str = "") -> int:
     with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
         directory = Path(scratch)
         sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(directory))}
-        if not wheel and "SHORT" in os.environ:
+        if not wheel:
             check_complete(Path(sources["sdist"]), directory / "clone")
-        elif not wheel:
             sources["git"] = f"git+file://{directory / 'clone'}"
         for name, source in sources.items():
             environment, elsewhere = directory / f"env-{name}", directory / name
