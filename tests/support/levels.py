@@ -5,7 +5,7 @@ Every test gets one marker for its level, which is the first command that runs i
 =============  ===============  =====================================================================
 `level_quick`  `make test`      unmarked tests, and the first case of each `sample`
 `level_ci`     `make test-ci`   tests that are marked `slow`, or use a shared fixture
-`level_all`    `make test-all`  tests that are marked `long`, or are in `ONLY_IN_TEST_ALL`
+`level_all`    `make test-all`  tests that are marked `long`, and slow ones in `ONLY_IN_TEST_ALL`
 =============  ===============  =====================================================================
 
 Every test also gets one marker for its group, which says what it runs on. `SUITES` selects by these two markers.
@@ -55,8 +55,8 @@ ONLY_IN_TEST_ALL = (
     "tests/node/bench/test_workloads.py::test_bench_authenticates_",
     "tests/test_isolation.py::test_kubernetes_helm_etcdctl_",
     "tests/test_isolation.py::test_tests_on_an_existing_",
-    # Scenarios on a playground. CI keeps those of default access, backups and the dashboard. It tests the
-    # operator's decisions on the model, and the chart's installation and a restore on the real cluster.
+    # Scenarios on a playground. CI keeps a few, such as those of default access. It tests the operator's decisions on
+    # the model, and the chart's installation and a restore on the real cluster.
     "tests/deployment/e2e/test_backup_resources.py::test_a_backup_during_scale_out_",
     "tests/deployment/e2e/test_chart.py::test_the_chart_can_be_installed_",
     "tests/deployment/e2e/test_helm_3.py",
@@ -67,10 +67,13 @@ ONLY_IN_TEST_ALL = (
     "tests/deployment/e2e/test_restores.py",
     "tests/deployment/e2e/test_users.py::test_an_application_connects_",
     "tests/deployment/e2e/test_zones.py",
-    "tests/node/follow/test_operated_cluster.py",
+    "tests/node/follow/test_operated_cluster.py::test_an_operator_managed_cluster_replicates_",
     "tests/operator/test_process.py::test_the_operator_runs_as_a_user_id_",
     "tests/operator/test_process.py::test_the_operator_waits_for_its_crd_",
     # The playground itself, on which the demo and the remaining scenarios run.
+    "tests/deployment/e2e/test_playground_page.py::test_members_killed_",
+    "tests/playground/e2e/test_client.py",
+    "tests/playground/e2e/test_control_plane.py::test_a_sample_can_create_",
     "tests/playground/e2e/test_control_plane.py::test_a_second_playground_",
     "tests/playground/e2e/test_host_storage.py",
     "tests/playground/e2e/test_hosts.py",
@@ -79,37 +82,35 @@ ONLY_IN_TEST_ALL = (
     "tests/interop/control_plane/test_api_server_storage.py::test_events_expire_",
     "tests/interop/control_plane/test_events_and_leases.py",
     "tests/interop/control_plane/test_full_store.py",
-    "tests/interop/control_plane/test_omitted_fields.py",
     # Long simulated periods and large clusters.
     "tests/chart/test_commit_latency.py::test_the_dashboard_shows_a_doubled_",
     "tests/faults/ageing/test_operator.py::test_a_schedule_keeps_its_retention_",
     "tests/faults/ageing/test_year.py",
     "tests/faults/simulation/test_far_members.py::test_leadership_moves_to_the_site_",
     "tests/node/server/membership/test_large_cluster.py",
-    # The most expensive sweeps of the operator's model. CI keeps the other scenarios of each feature, and the sweeps
-    # of crashes during a bootstrap, scaling, a recovery and a restore.
-    "tests/operator/decide/bootstrap/test_replica_cluster.py::test_a_cutover_survives_an_operator_crash_",
-    "tests/operator/decide/bootstrap/test_surviving_disks.py::test_adoption_survives_an_operator_crash",
-    "tests/operator/decide/membership/test_excluded_hosts.py::test_m10_the_release_converges_",
-    "tests/operator/decide/security/test_default_access.py::test_the_user_app_is_created_despite_",
-    "tests/operator/decide/storage/test_buffer_change.py::test_a_log_buffer_change_completes_after_an_operator_",
-    "tests/operator/decide/storage/test_buffer_move.py::test_a_move_to_another_host_completes_after_an_operator_",
-    "tests/operator/decide/test_hibernation.py::test_m17_a_bootstrap_interrupted_",
-    "tests/operator/diagnose/test_hidden_outages.py::test_j23_no_outage_looks_healthy_",
-    "tests/operator/diagnose/test_incidents.py::test_following_the_suggested_remedies_makes_the_cluster_ready_after_",
-    "tests/operator/diagnose/test_outages.py::test_the_status_stays_accurate_",
-    "tests/operator/diagnose/test_unknown_errors.py::test_an_error_of_random_text_",
-    # Scenarios of that model that wait for hundreds of passes, and in which no data is at risk.
+    # The most expensive scenarios of the operator's model. CI keeps the sweeps of crashes while members or data move.
     "tests/operator/decide/bootstrap/test_restore_placement.py::test_the_first_member_on_the_backup_host_",
-    "tests/operator/decide/membership/test_node_requests.py::test_a_restarted_operator_",
+    "tests/operator/decide/membership/test_excluded_hosts.py::test_m10_the_release_converges_",
+    "tests/operator/decide/membership/test_node_requests.py",
     "tests/operator/decide/membership/test_relocation.py::test_excluding_several_hosts_",
     "tests/operator/decide/membership/test_shared_hosts.py::test_a_scale_out_that_lacks_hosts_",
-    "tests/operator/decide/storage/test_resize.py::test_a_misspelled_storage_class_",
-    "tests/operator/decide/storage/test_resize.py::test_a_storage_size_below_",
-    "tests/operator/decide/storage/test_resize.py::test_an_unfulfilled_expansion_",
-    "tests/operator/decide/storage/test_resize.py::test_retained_claims_of_removed_",
+    "tests/operator/decide/security/test_default_access.py::test_the_user_app_is_created_despite_",
+    "tests/operator/decide/storage/test_resize.py",
+    "tests/operator/decide/test_hibernation.py::test_m17_a_bootstrap_interrupted_",
+    # Reports of problems and waits between retries, in which no data is at risk.
+    "tests/chart/test_alerts.py::test_every_alert_about_a_cluster_",
+    "tests/node/cli/test_mistakes.py::test_commands_use_the_next_endpoint_",
+    "tests/node/server/recovery/test_repairable_errors.py::test_a_permission_error_",
+    "tests/operator/act/test_admission_webhooks.py::test_a_write_that_a_webhook_undoes_",
+    "tests/operator/act/test_backoff.py::test_a_rejected_write_backs_off_",
+    "tests/operator/diagnose/test_hidden_outages.py",
+    "tests/operator/diagnose/test_messages.py",
+    "tests/operator/diagnose/test_outages.py",
+    "tests/operator/diagnose/test_unknown_errors.py",
+    "tests/operator/diagnose/test_volumes.py",
 )
-"""Tests that CI omits, so that it finishes on a slow machine. Unlike tests marked `long`, `pytest PATH` runs them."""
+"""Slow tests that CI omits, so that it finishes on a slow machine. The quick tests of a listed file still run.
+`pytest PATH` runs all of them, unlike the tests that are marked `long`."""
 
 TIMING = (
     "tests/deployment/e2e/test_invalid_resources.py",
@@ -269,11 +270,13 @@ def _group(item: pytest.Item) -> str:
 
 def _level(item: pytest.Item, is_first_case: bool) -> str:
     markers = markers_of(item)
-    if "long" in markers or item.nodeid.startswith(ONLY_IN_TEST_ALL):
+    if "long" in markers:
         return ALL
     is_slow = "slow" in markers or item.nodeid.startswith(SLOW) or _uses_shared_fixture(item)
     is_sample = "sample" in markers and is_first_case
-    return CI if "timing" in markers or (is_slow and not is_sample) else QUICK
+    if "timing" in markers or (is_slow and not is_sample):
+        return ALL if item.nodeid.startswith(ONLY_IN_TEST_ALL) else CI
+    return QUICK
 
 
 def _uses_shared_fixture(item: pytest.Item) -> bool:
