@@ -5,12 +5,6 @@ from pathlib import Path
 ROOT = Path(__file__).parents[1]
 DOWNLOADS = (ROOT / "build" / "downloads").resolve()
 """In CI this is a link to a cache. Installed packages contain their own path, which must outlive the clone."""
-UNOPTIMIZED_ENGINE = {
-    "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
-    "CARGO_PROFILE_RELEASE_LTO": "off",
-    "CARGO_PROFILE_RELEASE_DEBUG": "false",
-}
-"""Environment variables that shorten a build of the engine, for tests that do not depend on its speed."""
 BINARIES = ROOT / "build" / "bin"
 """Links to the downloaded binaries that this machine lacks. The Makefile and the tests put it first on PATH."""
 EXIT_UNAVAILABLE = 77

@@ -16,9 +16,15 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tools import EXIT_UNAVAILABLE, ROOT, UNOPTIMIZED_ENGINE, PackageUnavailable
+from tools import EXIT_UNAVAILABLE, ROOT, PackageUnavailable
 
 BUILD_SECONDS = 1800
+UNOPTIMIZED_ENGINE = {
+    "CARGO_PROFILE_RELEASE_OPT_LEVEL": "0",
+    "CARGO_PROFILE_RELEASE_LTO": "off",
+    "CARGO_PROFILE_RELEASE_DEBUG": "false",
+}
+"""Environment variables that shorten a build of the engine, for tests that do not depend on its speed."""
 RELEASES = {
     "0.1.0": "0aa3c5b",
     "0.2.0": "9df22c3",
