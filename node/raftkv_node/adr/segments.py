@@ -59,6 +59,9 @@ CACHED_BYTES = 4 << 20
 UNCACHE_STEP_BYTES = 2 << 20
 #: Amount of a segment or of the log buffer that recovery holds in memory, unless a single record is larger.
 READ_CHUNK_BYTES = 1 << 20
+#: Amount of a segment's copy that recovery writes between syncs. One sync of a whole segment would block the syncs of
+#: other processes on the same disk for tens of milliseconds.
+COPY_SYNC_BYTES = 2 << 20
 
 _MAGIC = b"RAFTKVSG"
 #: magic, version, crc32c, cluster, member, number, generation, start LSN, ring uuid, disk uuid, secret.
@@ -479,17 +482,18 @@ class Segments:
 
     def _replace(self, segment: Segment) -> None:
         """Replaces a segment's file with a synced copy. The caller syncs the directory."""
-        fd, temporary = self._copy(segment)
+        fd, temporary = self._copy(segment, in_steps=True)
         try:
             self._files.fsync(fd)
         finally:
             self._files.close(fd)
         self._files.rename(temporary, segment.path)
 
-    def _copy(self, segment: Segment) -> tuple[int, Path]:
+    def _copy(self, segment: Segment, *, in_steps: bool = False) -> tuple[int, Path]:
         """Validates a segment's header and its records up to `end_lsn`, and copies them to a temporary file.
 
-        Returns the descriptor and the path of the copy, which is not yet synced.
+        Returns the descriptor and the path of the copy, which the caller must sync. `in_steps` also syncs it after each
+        `COPY_SYNC_BYTES`. That is unsuitable after a disk error, because any failed sync discards the copy.
         """
         temporary = segment.path.with_suffix(REBUILT_SUFFIX)
         with contextlib.suppress(FileNotFoundError):
@@ -502,7 +506,11 @@ class Segments:
                 header = file.read(SEGMENT_HEADER_BYTES)
                 self._header(segment.path, header, segment.start_lsn)
                 self._files.pwrite(fd, header, 0)
+                synced_lsn = segment.start_lsn
                 for lsn, data in _record_chunks(file, segment, segment.start_lsn, segment.end_lsn):
+                    if in_steps and lsn + len(data) - synced_lsn > COPY_SYNC_BYTES:
+                        self._files.fdatasync(fd)
+                        synced_lsn = lsn
                     self._files.pwrite(fd, data, segment.offset(lsn))
         except Exception:
             self._files.close(fd)

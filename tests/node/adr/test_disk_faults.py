@@ -14,7 +14,7 @@ from unittest.mock import patch
 
 import pytest
 from raftkv_node._engine import RingFull
-from raftkv_node.adr.errors import LogFailed, Refused
+from raftkv_node.adr.errors import LogFailed, Refused, Unusable
 from raftkv_node.adr.files import DirectorySyncFailed, Files, PagedBytes, SyncFailed
 from raftkv_node.adr.log import (
     ALARM_FAILING,
@@ -222,6 +222,53 @@ def test_d15_injected_bug_where_recovery_syncs_a_segment_instead_of_rewriting_it
     monkeypatch.setattr(Segments, "_replace", sync_again)
     with pytest.raises((AssertionError, Refused)):
         assert_recovers(*after_a_failed_sync(folder)[::2])
+
+
+class UnsyncedBytes(Files):
+    """Records the most bytes that were written between two syncs."""
+
+    current = most = 0
+
+    def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
+        self.current += len(data)
+        self.most = max(self.most, self.current)
+        super().pwrite(fd, data, offset)
+
+    def fsync(self, fd: int) -> None:
+        self.current = 0
+        super().fsync(fd)
+
+    fdatasync = fsync
+
+
+def killed_with_a_large_segment(folder: Path) -> tuple[Member, list[bytes]]:
+    member = Member(folder, Machine(), ring=False).make()
+    log, _ = member.open(segment_size_bytes=64 << 20)
+    payloads = [bytes([index]) * (100 << 10) for index in range(1, 71)]
+    append_durably(log, [entry(1, index, 0, payload) for index, payload in enumerate(payloads, 1)])
+    log.close(clean=False)
+    return member, payloads
+
+
+def test_recovery_syncs_its_copy_of_a_large_segment_in_steps(folder: Path) -> None:
+    member, payloads = killed_with_a_large_segment(folder)
+    disk = UnsyncedBytes()
+    log, _ = member.open(files=disk)
+    assert 1 << 20 < disk.most <= SEGMENT_HEADER_BYTES + (2 << 20)
+    assert [item.payload for item in log.read_entries(1, 71, 64 << 20)] == payloads
+    log.close(clean=False)
+
+
+def test_d15_a_failed_sync_in_the_middle_of_recoverys_copy_loses_no_entry(folder: Path) -> None:
+    member, payloads = killed_with_a_large_segment(folder)
+    disk = Files()
+    failure = SyncFailed(errno.EIO, "Input/output error")
+    with patch.object(disk, "fdatasync", side_effect=failure), pytest.raises(Unusable, match="Input/output error"):
+        member.open(files=disk)
+    assert not list(member.data.rglob("*" + REBUILT_SUFFIX))
+    log, _ = member.open()
+    assert [item.payload for item in log.read_entries(1, 71, 64 << 20)] == payloads
+    log.close(clean=False)
 
 
 def test_d15_failed_directory_sync_fails_the_log(member: Member) -> None:
