@@ -30,7 +30,7 @@ def test_a_member_killed_while_opening_its_log_keeps_its_data_if_its_log_buffer_
             member.start()
             wait_until("prepared manifest", lambda: read_manifest(member.data_dir).state is State.PREPARED)
             member.freeze()
-        injector = Injector(cluster, record, Copies(cluster, record, "1", ""))
+        injector = Injector(cluster, record, Copies(cluster, record, "1"))
         injector.run([PlannedFault(Kind.RING_LOST, 0.0, 0.0, "1")], 0.0)
         assert injector.injected_faults and not injector.problems
         cluster.wait_healthy()
@@ -44,7 +44,7 @@ def test_members_resume_after_their_data_directories_were_moved(monkeypatch):
     monkeypatch.setattr("tests.faults.chaos.faults.MOVE_CHANCE", 1)
     record, epoch = Record(), Epoch((MemberSetup(Medium.MEMORY), MemberSetup(Medium.DISK), MemberSetup(Medium.DISK)))
     with running_cluster(epoch, Settings(1, disks=False)) as cluster:
-        injector = Injector(cluster, record, Copies(cluster, record, "1", ""))
+        injector = Injector(cluster, record, Copies(cluster, record, "1"))
         injector.run([PlannedFault(Kind.FILES_DELETED, 0.0, 0.0, "1")], 0.0)
         assert injector.injected_faults and not injector.problems
         cluster.wait_healthy()

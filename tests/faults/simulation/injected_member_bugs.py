@@ -86,8 +86,8 @@ class CommitsBeyondDurableIndex(SimStore):
 class ForgetsCompactions(SimStore):
     """The state machine depends on how often it was restarted."""
 
-    def _recover(self) -> None:
-        super()._recover()
+    def _recover(self, max_index_bytes: int | None) -> None:
+        super()._recover(max_index_bytes)
         self.mvcc.compact_revision = -1
 
 
