@@ -36,6 +36,8 @@ _FILE_BYTES_PER_BYTE = 1.2
 _MAX_LOG_BYTES = 2e9
 """The log of one member. etcd 3.5 retains 100,000 entries, and deletes older segments with a delay."""
 _RESERVED_BYTES = 2e9
+_MAX_MEMORY_RATIO = 1.25
+"""At 1 GB, a member needs up to 13% more memory than etcd 3.7.5. It needs less with larger databases."""
 _FACTORS = {"s": 1.0, "ms": 1e3, "MiB": 1 / (1 << 20)}
 
 Results = dict[float, dict[str, Figures]]
@@ -64,10 +66,10 @@ class Cost:
 COSTS = {
     "fill": Cost("fill", "s", None),
     "database": Cost("database size", "MiB", None),
-    "memory-anonymous": Cost("anonymous memory after the fill", "MiB"),
-    "memory-resident": Cost("resident memory after the fill, with mapped files", "MiB"),
+    "memory-anonymous": Cost("anonymous memory after the fill", "MiB", _MAX_MEMORY_RATIO),
+    "memory-resident": Cost("resident memory after the fill, with mapped files", "MiB", _MAX_MEMORY_RATIO),
     "memory-restarted": Cost("anonymous memory after the restart", "MiB"),
-    "memory-peak": Cost("peak anonymous memory", "MiB"),
+    "memory-peak": Cost("peak anonymous memory", "MiB", _MAX_MEMORY_RATIO),
     "idle-p99": Cost("p99 of writes without other work", "ms", None),
     "restart": Cost("restart after kill -9", "s"),
     "restart-p99": Cost("p99 of writes during the restart", "ms"),
