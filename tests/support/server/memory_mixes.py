@@ -22,6 +22,7 @@ from raftkv_node.store.errors import NO_SPACE
 
 from tests.support.engine.pipelined import PipelinedClient
 from tests.support.engine.raw_http2 import Raw, message
+from tests.support.polling import wait_until
 from tests.support.server.memory_loads import KEYS_PER_TXN, TIMEOUT_SECONDS
 from tests.support.server.processes import NodeProcess, channel
 from tests.support.values import incompressible
@@ -40,6 +41,8 @@ WATCH_HEADERS = (
 )
 DELETED_KEY_BYTES = 2_000_000
 """The total length of the keys in one deletion. The runbook deletes as much if the keys have 2,000 bytes."""
+IN_USE = "etcd_mvcc_db_total_size_in_use_in_bytes"
+LARGE_PURGE_BYTES = 256 << 20
 
 
 class Client:
@@ -87,6 +90,19 @@ class Client:
         requests = (rpc_pb2.LeaseGrantRequest(ID=one, TTL=LEASE_SECONDS) for one in ids)
         responses = filter(None, self.call_small("Lease/LeaseGrant", requests))
         return [rpc_pb2.LeaseGrantResponse.FromString(response).ID for response in responses]
+
+    def delete(self, request: rpc_pb2.DeleteRangeRequest) -> None:
+        """Deletes a range. As the manual says, that may time out behind a large purge, and is still applied."""
+        purged_bytes = self.member.metric(IN_USE) - LARGE_PURGE_BYTES
+        try:
+            self.kv.DeleteRange(request, timeout=TIMEOUT_SECONDS)
+        except grpc.RpcError as error:
+            if error.details() != "etcdserver: request timed out":
+                raise
+            print("  a deletion has timed out", flush=True)
+            count = rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end, count_only=True)
+            wait_until("a purge that explains the timeout", lambda: self.member.metric(IN_USE) < purged_bytes)
+            assert self.kv.Range(count, timeout=TIMEOUT_SECONDS).count == 0
 
     def _is_accepted(self, code: int, text: str) -> bool:
         if code:
@@ -184,8 +200,7 @@ class Keys(Load):
             client.leases.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease), timeout=TIMEOUT_SECONDS)
         batch_keys = min(1000, DELETED_KEY_BYTES // self.key_bytes)
         for first in range(0, self.sent, batch_keys):
-            request = rpc_pb2.DeleteRangeRequest(**self.key_range(first, first + batch_keys))
-            client.kv.DeleteRange(request, timeout=TIMEOUT_SECONDS)
+            client.delete(rpc_pb2.DeleteRangeRequest(**self.key_range(first, first + batch_keys)))
         self.stored.clear()
         self.leases.clear()
 
