@@ -493,7 +493,7 @@ class Segments:
         """Validates a segment's header and its records up to `end_lsn`, and copies them to a temporary file.
 
         Returns the descriptor and the path of the copy, which the caller must sync. `in_steps` also syncs it after each
-        `COPY_SYNC_BYTES`. That is unsuitable after a disk error, because any failed sync discards the copy.
+        `COPY_SYNC_BYTES`. A running member omits it, because any failed sync discards the copy and counts as a retry.
         """
         temporary = segment.path.with_suffix(REBUILT_SUFFIX)
         with contextlib.suppress(FileNotFoundError):

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import Any, cast
 
 import pytest
+from raftkv_node.adr import segments
 from raftkv_node.adr.durable_log import DurableLog
 from raftkv_node.adr.files import SyncFailed
 from raftkv_node.adr.local_disk_log import LocalDiskLog
@@ -280,6 +281,8 @@ class Scenario:
     committed: int = 0
     #: Log options that apply from the first generation on.
     options: dict[str, Any] = field(default_factory=dict)
+    #: Whether recovery syncs its copy of a segment after every few records, as it does with large segments.
+    copies_in_steps: bool = False
 
 
 def _leave(lab: Lab, scenario: Scenario, rng: random.Random) -> Start:
@@ -361,6 +364,7 @@ SCENARIOS = (
     Scenario("disk mode, clean shutdown", closes, ring=False),
     Scenario("disk mode, retire", retires, ring=False),
     Scenario("disk mode, recovery", after_recovery, ring=False, lead=batches, cut="power", worlds=4),
+    Scenario("disk mode, copy in steps", after_recovery, ring=False, lead=batches, cut="kill", copies_in_steps=True),
     Scenario(
         "disk mode, recovery without room",
         after_recovery,
@@ -401,6 +405,9 @@ def lab_for(scenario: Scenario, seed: int) -> Iterator[Lab]:
         with pytest.MonkeyPatch.context() as patch:
             lab = Lab(folder, patch, scenario.ring, seed)
             lab.changes = {**SMALL, **scenario.options}
+            if scenario.copies_in_steps:
+                patch.setattr(segments, "READ_CHUNK_BYTES", 128)
+                patch.setattr(segments, "COPY_SYNC_BYTES", 256)
             yield lab
     finally:
         shutil.rmtree(folder, ignore_errors=True)
