@@ -42,7 +42,11 @@ WATCH_HEADERS = (
 DELETED_KEY_BYTES = 2_000_000
 """The total length of the keys in one deletion. The runbook deletes as much if the keys have 2,000 bytes."""
 IN_USE = "etcd_mvcc_db_total_size_in_use_in_bytes"
-LARGE_PURGE_BYTES = 256 << 20
+LARGE_PURGE_BYTES = 700_000_000
+"""By the manual's figure, a smaller purge ends within the request timeout."""
+PURGE_SECONDS = 15
+"""The time after a timeout in which a purge of the whole default quota ends."""
+NEARLY_FULL_SHARE = 0.75
 
 
 class Client:
@@ -92,16 +96,17 @@ class Client:
         return [rpc_pb2.LeaseGrantResponse.FromString(response).ID for response in responses]
 
     def delete(self, request: rpc_pb2.DeleteRangeRequest) -> None:
-        """Deletes a range. As the manual says, that may time out behind a large purge, and is still applied."""
+        """Deletes a range. Only a large purge on a nearly full member explains a timeout, and the keys must be gone."""
+        share = self.member.metric("raftkv_memory_required_bytes") / self.member.metric("raftkv_memory_limit_bytes")
         purged_bytes = self.member.metric(IN_USE) - LARGE_PURGE_BYTES
         try:
             self.kv.DeleteRange(request, timeout=TIMEOUT_SECONDS)
         except grpc.RpcError as error:
-            if error.details() != "etcdserver: request timed out":
+            if error.details() != "etcdserver: request timed out" or share < NEARLY_FULL_SHARE:
                 raise
             print("  a deletion has timed out", flush=True)
             count = rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end, count_only=True)
-            wait_until("a purge that explains the timeout", lambda: self.member.metric(IN_USE) < purged_bytes)
+            wait_until("the end of a large purge", lambda: self.member.metric(IN_USE) < purged_bytes, PURGE_SECONDS)
             assert self.kv.Range(count, timeout=TIMEOUT_SECONDS).count == 0
 
     def _is_accepted(self, code: int, text: str) -> bool:
