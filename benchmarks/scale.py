@@ -37,7 +37,7 @@ _MAX_LOG_BYTES = 2e9
 """The log of one member. etcd 3.5 retains 100,000 entries, and deletes older segments with a delay."""
 _RESERVED_BYTES = 2e9
 _MAX_MEMORY_RATIO = 1.25
-"""At 1 GB, a member needs up to 13% more memory than etcd 3.7.5. It needs less with larger databases."""
+"""At 1 GB, a member needs up to 16% more memory than etcd 3.7.5. It needs less with larger databases."""
 _FACTORS = {"s": 1.0, "ms": 1e3, "MiB": 1 / (1 << 20)}
 
 Results = dict[float, dict[str, Figures]]
